@@ -59,6 +59,12 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
     import("windows.json", format!("\u{feff}{}\r\n", lines.replace('\n', "\r\n")).as_bytes(), 0, &both);
     import("plain.csv", "key,value,ttl\na,1,\nb,\"Zürich, \"\"x\"\"\",1h\n".as_bytes(), 0, &both);
     import("excel.CSV", "\u{feff}Key;TTL;Value\r\na;;1\r\n\r\nb;60;\"Zürich, \"\"x\"\"\"\r\n".as_bytes(), 0, &both);
+    import("typed.csv", "ttl, key, value\n, a, 1\n60, b, \"Zürich, \"\"x\"\"\"\n".as_bytes(), 0, &both);
+    import("exponent.csv", b"key,value,ttl\na,1,6.00E+02\n", 0, &both[..1]);
+    let padded = import("padded.csv", b"key,value\na ,1\n", 0, &[("a ", "1")]);
+    assert!(padded.contains("a space at the start or end of the name"), "{padded}");
+    import("aligned.csv", b"key  , value\na    , 1\n", 0, &both[..1]);
+    import("titled", b"Keys of March\n\nkey;value\na;1\n", 0, &both[..1]);
     import("blank.csv", b"key,value\n,\na,1\n  \n", 0, &both[..1]);
     import("tabs.tsv", "value\tkey\n1\ta\nZürich, \"\"x\"\"\tb\n".replace("\"\"x\"\"", "\"x\"").as_bytes(), 0, &both);
     import("sep.csv", b"sep=|\r\n||\r\nkey|value|ttl\r\na|1|600,00\r\n", 0, &both[..1]);
@@ -78,6 +84,7 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
     for (name, text, line) in [
         ("first.csv", "key,value,ttl\nc,3,N/A\na,1,600\n", "(line 2)"),
         ("windows.csv", "key,value,ttl\r\na,1,\r\n\r\nc,\"x\r\ny\",N/A\r\n", "(line 4)"),
+        ("titled.csv", "Keys\r\nkey,value,ttl\r\na,1,\r\nc,3,N/A", "(line 4)"),
         ("mac.csv", "key,value,ttl\ra,1,\rc,3,N/A", "(line 3)"),
         ("first.ndjson", "{\"key\":\"c\"}\r{\"key\":\"a\",\"value\":1}\r", "(line 1)"),
     ] {
@@ -91,9 +98,10 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
     assert!(unclosed.contains("line 3: a quote is never closed"), "{unclosed}");
     let escape = import("escape.ndjson", b"{\"key\":\"a\",\"value\":1}\n{\"\\u001b[2J\":1}\n", 9, &both[..1]);
     assert!(escape.contains("unknown field `\\u{1b}[2J`"), "{escape}");
-    let utf16: Vec<u8> = "\u{feff}{\"key\":\"a\"}".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf16: Vec<u8> = format!("\u{feff}{lines}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    import("utf16.json", &utf16, 0, &both);
     for (name, text, why) in [
-        ("utf16.json", &utf16[..], "the file is UTF-16"),
+        ("unmarked.json", &utf16[2..], "UTF-16 without a byte order mark"),
         ("latin1.csv", b"key,value\na,Z\xfcrich\n", "save the table as CSV UTF-8"),
         ("list.json", b"[{\"key\":\"a\",\"value\":1}]", "jq -c '.[]'"),
         ("typo.json", b"{\"kee\":\"a\",\"value\":1}", "line 1: unknown field `kee`"),

@@ -58,6 +58,9 @@ pub struct ImportReport {
     /// Whether `skipped` includes commands of an append-only file.
     #[serde(skip)]
     pub has_skipped_commands: bool,
+    /// Keys that were imported as written, but perhaps not as intended, by their peculiarity.
+    #[serde(skip)]
+    pub suspect: Reasons,
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -114,6 +117,10 @@ impl ImportReport {
         add(&mut self.partly, reason, 1, vec![show_bytes(key)]);
     }
 
+    pub fn suspect(&mut self, reason: &str, key: &[u8]) {
+        add(&mut self.suspect, reason, 1, vec![show_bytes(key)]);
+    }
+
     pub fn keys(&self) -> u64 {
         self.imported.values().sum()
     }
@@ -135,6 +142,7 @@ impl ImportReport {
         self.has_skipped_commands |= more.has_skipped_commands;
         merge(&mut self.skipped, more.skipped);
         merge(&mut self.partly, more.partly);
+        merge(&mut self.suspect, more.suspect);
         self.bytes = self.bytes.max(more.bytes);
         self.checksum = more.checksum.or(self.checksum);
     }
@@ -170,7 +178,9 @@ impl ImportReport {
             }
         }
 
-        for (groups, what) in [(&self.partly, "imported without"), (&self.skipped, "skipped:")] {
+        let warnings =
+            [(&self.suspect, "imported with"), (&self.partly, "imported without"), (&self.skipped, "skipped:")];
+        for (groups, what) in warnings {
             for (reason, KeyGroup { keys, first }) in groups {
                 let more = if *keys > first.len() as u64 { " …" } else { "" };
                 let sign = paint(Style::Yellow, "!");

@@ -354,6 +354,15 @@ impl ImportRequests {
         }
     }
 
+    /// Warns if the name of the current key starts or ends with a space, which is usually a typing error.
+    pub fn check_padding(&mut self) {
+        if let Some(current) = &self.current
+            && (current.key.name.starts_with(b" ") || current.key.name.ends_with(b" "))
+        {
+            self.batch.report.suspect("a space at the start or end of the name", &current.key.name);
+        }
+    }
+
     /// Reports the item `what` as skipped for the reason `why`.
     pub fn skip(&mut self, why: &str, what: &[u8]) {
         self.batch.report.skipped(why, what);

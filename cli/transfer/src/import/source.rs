@@ -20,7 +20,7 @@ use dcache_rdb::file::{Bookmark, Damage, FileReader, NextKey, WholeKey};
 use dcache_rdb::{RdbVersion, checksum};
 use serde::{Deserialize, Serialize};
 use std::fs;
-use std::io::{self, BufReader, Cursor, Read};
+use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc::{Receiver, channel};
 
@@ -232,7 +232,6 @@ impl ImportSource {
             // Always read from the start, because errors are reported by line number.
             FileFormat::Ndjson | FileFormat::Csv => {
                 let mut requests = ImportRequests::new(wanted, now_ms);
-                let input = BufReader::with_capacity(READ_BYTES, input);
                 let ended = TextReader::new(&mut requests, now_ms, at, send).read(input, format);
                 requests.flush();
                 let _is_sent = requests.ready.into_iter().all(send);

@@ -5,13 +5,15 @@
 //! in them.
 
 use super::requests::{ImportBatch, ImportRequests};
+use super::source::READ_BYTES;
 use super::whole_rows::WholeRows;
 use crate::rows::{KEPT_COLUMN, NEGATIVE_EXPIRY, NO_EXPIRY, Row};
+use dcache_base::text;
 use dcache_protocol::text::counted;
 use dcache_rdb::RdbVersion;
 use dcache_rdb::file::Bookmark;
 use serde_json::{Map, Value};
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Read};
 
 /// The format of an import file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -36,7 +38,8 @@ const COLUMNS: [&str; 10] =
 /// The separators that are detected. Spreadsheets use semicolons in many locales. The last one wins a tie.
 const SEPARATORS: [u8; 3] = [b';', b'\t', b','];
 
-const BOM: &[u8] = b"\xEF\xBB\xBF";
+/// Length of the start of a table that is searched for its header row.
+const HEAD_BYTES: u64 = 4096;
 
 /// The reason why reading stopped early.
 pub enum ReadingEnd {
@@ -61,7 +64,8 @@ impl From<io::Error> for ReadingEnd {
 
 /// Detects the format of a file from its first bytes and its name.
 pub fn format_of(begin: &[u8], name: &str) -> FileFormat {
-    let text = begin.strip_prefix(BOM).unwrap_or(begin).trim_ascii_start();
+    let text = text::decode_lossy(begin);
+    let text = text.as_bytes().trim_ascii_start();
     match text.first() {
         _ if begin.starts_with(b"REDIS") || begin.starts_with(b"VALKEY") => FileFormat::Rdb,
         _ if matches!(begin, [b'*', b'1'..=b'9', ..]) || begin.starts_with(b"#TS:") => FileFormat::Aof,
@@ -69,8 +73,6 @@ pub fn format_of(begin: &[u8], name: &str) -> FileFormat {
         _ if name.to_ascii_lowercase().ends_with(".csv") || name.to_ascii_lowercase().ends_with(".tsv") => {
             FileFormat::Csv
         }
-        // Pass UTF-16, which PowerShell's `>` writes, to the text reader, because it gives a specific error.
-        _ if begin.starts_with(b"\xFF\xFE") || begin.starts_with(b"\xFE\xFF") => FileFormat::Ndjson,
         _ if is_table(text) => FileFormat::Csv,
         _ if has_json_after_comments(text) => FileFormat::Ndjson,
         Some(_) if [".ndjson", ".jsonl", ".json"].iter().any(|ending| name.to_ascii_lowercase().ends_with(ending)) => {
@@ -110,17 +112,19 @@ impl<'a> TextReader<'a> {
     }
 
     /// Reads all rows of `input`: as CSV if `format` is `Csv`, and as NDJSON otherwise.
-    pub fn read(mut self, mut input: impl BufRead, format: FileFormat) -> Result<(), ReadingEnd> {
-        let begin = input.fill_buf()?;
-        if begin.starts_with(b"\xFF\xFE") || begin.starts_with(b"\xFE\xFF") {
-            let why = "the file is UTF-16, as written by PowerShell's `>`; save it as UTF-8 (Out-File -Encoding utf8)";
+    pub fn read(mut self, input: impl Read, format: FileFormat) -> Result<(), ReadingEnd> {
+        let mut input = text::stream(input);
+        let mut head = Vec::new();
+        input.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
+        if head.iter().take(2).any(|byte| *byte == 0) {
+            let why = "the file is binary, or UTF-16 without a byte order mark; save it as UTF-8";
             return Err(ReadingEnd::Foreign(why.into()));
         }
-        let skipped = if begin.starts_with(BOM) { BOM.len() } else { 0 };
-        input.consume(skipped);
+
+        let input = BufReader::with_capacity(READ_BYTES, head.as_slice().chain(input));
         match format {
-            FileFormat::Csv => self.read_table(input, skipped as u64)?,
-            _ => self.read_lines(BufReader::new(WholeRows::new(input, None)), skipped as u64)?,
+            FileFormat::Csv => self.read_table(input, Layout::detect(&head).map_err(ReadingEnd::Foreign)?)?,
+            _ => self.read_lines(BufReader::new(WholeRows::new(input, None)))?,
         }
 
         match self.first_error {
@@ -129,7 +133,8 @@ impl<'a> TextReader<'a> {
         }
     }
 
-    fn read_lines(&mut self, mut input: impl BufRead, mut at: u64) -> Result<(), ReadingEnd> {
+    fn read_lines(&mut self, mut input: impl BufRead) -> Result<(), ReadingEnd> {
+        let mut at = 0;
         let mut line = Vec::new();
         for number in 1u64.. {
             line.clear();
@@ -156,15 +161,16 @@ impl<'a> TextReader<'a> {
         Ok(())
     }
 
-    fn read_table(&mut self, mut input: impl BufRead, begins_at: u64) -> Result<(), ReadingEnd> {
-        let first = first_line(input.fill_buf()?);
-        let separator = separator_of(first);
-        let mut is_declaration = declared_separator(first).is_some();
-        let input = WholeRows::new(input, Some(separator));
+    fn read_table(&mut self, mut input: impl BufRead, layout: Layout) -> Result<(), ReadingEnd> {
+        let Layout { separator, offset, line, is_padded } = layout;
+        io::copy(&mut input.by_ref().take(offset), &mut io::sink())?;
+
+        let input = WholeRows::new(input, Some(separator)).starting_at(line).dropping_padding(is_padded);
         let mut reader =
             csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(input);
 
         let mut columns = Vec::new();
+        let mut header = csv::ByteRecord::new();
         let foreign = ReadingEnd::Foreign;
         let mut record = csv::ByteRecord::new();
         loop {
@@ -184,16 +190,18 @@ impl<'a> TextReader<'a> {
                 }
             }
 
-            let at = begins_at + reader.position().byte();
+            let at = offset + reader.position().byte();
             // Spreadsheets save an empty row as a line of separators.
             let is_blank = record.iter().all(|field| field.trim_ascii().is_empty());
-            if is_blank || std::mem::take(&mut is_declaration) {
+            if is_blank {
                 continue;
             }
 
             if columns.is_empty() {
                 columns = columns_of(&record).map_err(foreign)?;
+                header = record.clone();
             } else if at > self.from {
+                trim_like_header(&mut record, &header);
                 let mut omitted = Vec::new();
                 let row = row_of(&columns, &record, &mut omitted);
                 self.take(row, &omitted, line, at)?;
@@ -218,6 +226,7 @@ impl<'a> TextReader<'a> {
                     });
                     self.requests.take(record, at, bookmark);
                     if index == 0 {
+                        self.requests.check_padding();
                         for column in omitted {
                             self.requests.omit(column);
                         }
@@ -281,10 +290,113 @@ fn without_place(error: &serde_json::Error) -> String {
     text.split(" at line ").next().unwrap_or_default().to_owned()
 }
 
-/// Returns the first line of `text` that is not an empty row.
-fn first_line(text: &[u8]) -> &[u8] {
-    let mut lines = text.split(|byte| matches!(byte, b'\r' | b'\n'));
-    lines.find(|line| line.iter().any(|byte| !SEPARATORS.contains(byte) && !b" \"".contains(byte))).unwrap_or_default()
+/// The dialect of a table, and the position of its header row.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Layout {
+    separator: u8,
+    /// The byte offset and the line number of the header row.
+    offset: u64,
+    line: u64,
+    /// Whether the header row has a space after a separator. Spaces before a field are then not part of it.
+    is_padded: bool,
+}
+
+impl Layout {
+    /// Finds the header row in the start of a table. Lines above it are titles. Fails if the table is ambiguous.
+    fn detect(head: &[u8]) -> Result<Layout, String> {
+        let lines = lines_of(head);
+        let declared = lines.first().and_then(|line| declared_separator(line.text));
+        let lines = &lines[usize::from(declared.is_some())..];
+
+        // Without a header row, the first line stands in for it, so that the error quotes that line.
+        let position = lines.iter().position(|line| is_header(line.text, declared)).unwrap_or(0);
+        let Some(header) = lines.get(position) else { return Err("the file has no header row".into()) };
+        let separator = declared.unwrap_or_else(|| separator_of(header.text));
+        let names = fields_of(header.text, separator);
+        let is_padded = names.iter().skip(1).any(|name| name.starts_with(b" ") && !name.trim_ascii().is_empty());
+
+        let is_row = |line: &&Line<'_>| {
+            let fields = fields_of(line.text, separator);
+            !is_comment(line.text) && fields.len() == names.len() && fields.iter().all(|field| !field.is_empty())
+        };
+        if let Some(row) = lines[..position].iter().find(is_row) {
+            return Err(format!(
+                "line {} could be a title or a row, because the header row is on line {}; delete it or move it down",
+                row.number, header.number
+            ));
+        }
+
+        let rows = &lines[position + 1..];
+        let has_spaces = |line: &Line<'_>| {
+            let fields = fields_of(line.text, separator);
+            fields.len() == names.len() && fields.iter().skip(1).all(|field| field.starts_with(b" "))
+        };
+        // The last line may be cut off, so it counts only if it is the only row.
+        let whole_rows = &rows[..rows.len().saturating_sub(1).max(1).min(rows.len())];
+        if !is_padded && is_header(header.text, declared) && !rows.is_empty() && whole_rows.iter().all(has_spaces) {
+            return Err(format!(
+                "line {} has a space after each separator, but the header row has none; add the spaces to the header \
+                 row to ignore them, or quote the fields to keep them",
+                rows[0].number
+            ));
+        }
+
+        Ok(Layout { separator, offset: header.offset, line: header.number, is_padded })
+    }
+}
+
+/// A line of a table, without its line ending.
+struct Line<'a> {
+    text: &'a [u8],
+    offset: u64,
+    number: u64,
+}
+
+/// Returns the lines of `text` that are not empty rows.
+fn lines_of(text: &[u8]) -> Vec<Line<'_>> {
+    let mut lines = Vec::new();
+    let mut offset = 0;
+    let mut number = 1;
+
+    for line in text.split(|byte| matches!(byte, b'\r' | b'\n')) {
+        if line.iter().any(|byte| !SEPARATORS.contains(byte) && !b" \"".contains(byte)) {
+            lines.push(Line { text: line, offset: offset as u64, number });
+        }
+
+        offset += line.len();
+        number += u64::from(!text[offset..].starts_with(b"\r\n"));
+        offset += 1;
+    }
+    lines
+}
+
+/// Splits `line` at every separator, even inside quotes.
+fn fields_of(line: &[u8], separator: u8) -> Vec<&[u8]> {
+    line.split(|byte| *byte == separator).collect()
+}
+
+/// Returns whether `line` names the columns key and value.
+fn is_header(line: &[u8], separator: Option<u8>) -> bool {
+    let names = fields_of(line, separator.unwrap_or_else(|| separator_of(line)));
+    let has =
+        |wanted: &str| names.iter().any(|name| letters_of(&String::from_utf8_lossy(name)).eq_ignore_ascii_case(wanted));
+
+    has("key") && has("value")
+}
+
+fn letters_of(name: &str) -> String {
+    name.chars().filter(|letter| letter.is_alphanumeric()).collect()
+}
+
+/// Removes the trailing spaces of each field whose column name has some too, as in a table with aligned columns.
+fn trim_like_header(record: &mut csv::ByteRecord, header: &csv::ByteRecord) {
+    let is_padded = |name: &[u8]| name.ends_with(b" ") || name.ends_with(b"\t");
+    if record.len() != header.len() || !header.iter().any(is_padded) {
+        return;
+    }
+
+    let fields = record.iter().zip(header);
+    *record = fields.map(|(field, name)| if is_padded(name) { field.trim_ascii_end() } else { field }).collect();
 }
 
 /// Returns the separator that a line such as `sep=;` declares for Excel.
@@ -293,17 +405,20 @@ fn declared_separator(line: &[u8]) -> Option<u8> {
     rest.first().copied().filter(|_| name.eq_ignore_ascii_case(b"sep="))
 }
 
-/// Returns the separator of a table, given its first line.
+/// Returns the separator of a table, given its header row.
 fn separator_of(line: &[u8]) -> u8 {
     let count = |separator: &u8| line.iter().filter(|byte| *byte == separator).count();
-    declared_separator(line).or(SEPARATORS.into_iter().max_by_key(count)).unwrap_or(b',')
+    SEPARATORS.into_iter().max_by_key(count).unwrap_or(b',')
 }
 
 /// Returns whether `text` starts like a table of keys.
 fn is_table(text: &[u8]) -> bool {
-    let line = first_line(text);
-    let separator = separator_of(line);
-    declared_separator(line).is_some() || columns_of(&line.split(|byte| *byte == separator).collect()).is_ok()
+    let lines = lines_of(text);
+    let is_declared = lines.first().is_some_and(|line| declared_separator(line.text).is_some());
+
+    // A JSON object can contain the words of a header row.
+    let mut lines = lines.iter().take_while(|line| !line.text.trim_ascii_start().starts_with(b"{"));
+    is_declared || lines.any(|line| !is_comment(line.text) && is_header(line.text, None))
 }
 
 #[derive(PartialEq)]
@@ -319,7 +434,7 @@ fn columns_of(header: &csv::ByteRecord) -> Result<Vec<Column>, String> {
     let names = header.iter().map(String::from_utf8_lossy).collect::<Vec<_>>();
     let mut columns = Vec::new();
     for name in &names {
-        let letters: String = name.chars().filter(|letter| letter.is_alphanumeric()).collect();
+        let letters = letters_of(name);
         columns.push(match COLUMNS.into_iter().find(|known| known.eq_ignore_ascii_case(&letters)) {
             Some(known) if columns.contains(&Column::Known(known)) => {
                 return Err(format!("the header row has more than one {known} column"));
@@ -339,6 +454,13 @@ fn columns_of(header: &csv::ByteRecord) -> Result<Vec<Column>, String> {
 /// Parses a whole number. pandas writes `600.0` if the column has an empty cell. Three zeros are rejected, because they
 /// may follow a thousands separator.
 fn whole_number(text: &str) -> Option<u64> {
+    // A spreadsheet's `6.00E+02` is exact only if it shows every digit.
+    if let Some((mantissa, exponent)) = text.split_once("E+") {
+        let (first, others) = mantissa.split_once(['.', ','])?;
+        let is_exact = exponent.parse() == Ok(others.len());
+        return format!("{first}{others}").parse().ok().filter(|_| is_exact);
+    }
+
     let (whole, decimals) = text.split_once(['.', ',']).unwrap_or((text, ""));
     whole.parse().ok().filter(|_| decimals.len() != 3 && decimals.bytes().all(|digit| digit == b'0'))
 }
@@ -396,4 +518,25 @@ fn row_of<'a>(columns: &'a [Column], record: &csv::ByteRecord, omitted: &mut Vec
     }
 
     serde_json::from_value(Value::Object(fields)).map_err(|error| without_place(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn header_row_is_found_below_titles() {
+        let layout = Layout::detect(b"Keys, \"March\r\n\r\n;;\r\nkey; value\r\na; 1\r\n");
+        assert_eq!(layout, Ok(Layout { separator: b';', offset: 20, line: 4, is_padded: true }));
+    }
+
+    #[test]
+    fn ambiguous_tables_name_the_line() {
+        for (table, why) in [
+            ("a,1\nkey,value\nb,2\n", "line 1 could be a title or a row"),
+            ("key,value\na, 1\nb, 2\n", "line 2 has a space after each separator"),
+        ] {
+            assert!(Layout::detect(table.as_bytes()).is_err_and(|error| error.contains(why)), "{table}");
+        }
+    }
 }

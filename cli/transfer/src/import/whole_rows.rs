@@ -3,8 +3,10 @@
 //! The parsers hold a row in memory, and the CSV parser accepts a quote that is never closed. This filter rejects such
 //! a quote and any oversized row before a parser sees them. It buffers long rows on disk until their end is found.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io::{self, BufRead, Read, Seek, Write};
+use std::ops::Range;
 use tempfile::SpooledTempFile;
 
 /// Maximum length of a row: the largest value in base64, plus its key.
@@ -37,8 +39,23 @@ impl<R: BufRead> WholeRows<R> {
             length: 0,
             follows_cr: false,
             row_lines: VecDeque::new(),
+            drops_padding: false,
+            padding: Vec::new(),
         };
         WholeRows { input, scanner, ready: buffer(), pending: buffer(), end: None }
+    }
+
+    /// Sets the number of the first line.
+    pub fn starting_at(mut self, line: u64) -> WholeRows<R> {
+        self.scanner.line = line;
+        self.scanner.row_line = line;
+        self
+    }
+
+    /// Sets whether the spaces before a CSV field are dropped. The parser accepts a quote only at the start of a field.
+    pub fn dropping_padding(mut self, drops_padding: bool) -> WholeRows<R> {
+        self.scanner.drops_padding = drops_padding;
+        self
     }
 
     /// Returns the line on which the next CSV row starts. Call it once for each row, after the row has been read.
@@ -48,6 +65,7 @@ impl<R: BufRead> WholeRows<R> {
 
     fn fill(&mut self) -> io::Result<()> {
         let chunk = self.input.fill_buf()?;
+        self.scanner.padding.clear();
         let (whole, error) = match chunk {
             [] if self.scanner.state == State::Quoted => (None, Some(self.scanner.unclosed())),
             [] => (Some(0), None),
@@ -56,12 +74,12 @@ impl<R: BufRead> WholeRows<R> {
         self.end = error.map(Err).or(chunk.is_empty().then_some(Ok(())));
 
         if let Some(whole) = whole {
-            self.pending.write_all(&chunk[..whole])?;
+            self.pending.write_all(&self.scanner.unpadded(chunk, 0..whole))?;
             self.pending.rewind()?;
             self.ready = std::mem::replace(&mut self.pending, buffer());
         }
 
-        self.pending.write_all(&chunk[whole.unwrap_or(0)..])?;
+        self.pending.write_all(&self.scanner.unpadded(chunk, whole.unwrap_or(0)..chunk.len()))?;
         let length = chunk.len();
         self.input.consume(length);
         Ok(())
@@ -106,6 +124,9 @@ struct Scanner {
     follows_cr: bool,
     /// The first line of each CSV row that has not been parsed yet. An empty line is not a row.
     row_lines: VecDeque<u64>,
+    drops_padding: bool,
+    /// The positions of the spaces to drop from the last chunk, in ascending order.
+    padding: Vec<usize>,
 }
 
 impl Scanner {
@@ -114,6 +135,11 @@ impl Scanner {
         let mut whole = None;
         let is_csv = self.separator.is_some();
         for (index, &byte) in chunk.iter().enumerate() {
+            if self.drops_padding && self.state == State::FieldStart && byte == b' ' {
+                self.padding.push(index);
+                continue;
+            }
+
             if is_csv && self.length == 0 && !matches!(byte, b'\n' | b'\r') {
                 self.row_lines.push_back(self.line);
             }
@@ -148,6 +174,20 @@ impl Scanner {
         (whole, error)
     }
 
+    /// Returns a range of the chunk that was scanned last, without its padding.
+    fn unpadded<'a>(&self, chunk: &'a [u8], range: Range<usize>) -> Cow<'a, [u8]> {
+        if self.padding.is_empty() {
+            return Cow::Borrowed(&chunk[range]);
+        }
+
+        let mut padding = self.padding.iter().skip_while(|index| **index < range.start).peekable();
+        range
+            .clone()
+            .filter(|index| padding.next_if(|space| **space == *index).is_none())
+            .map(|index| chunk[index])
+            .collect()
+    }
+
     fn unclosed(&self) -> String {
         format!("line {}: a quote is never closed; write a quote inside a quoted field as \"\"", self.quote_line)
     }
@@ -175,6 +215,15 @@ mod tests {
             for broken in ["a,1\nb,\"2\nc,3\n", "a,1\nb,\"2\nc,\"3\"\n"] {
                 assert_eq!(filter(broken, chunk), ("a,1\n".into(), Some("line 2".into())));
             }
+        }
+    }
+
+    #[test]
+    fn padding_is_dropped_only_before_fields() {
+        for chunk in [1, 3, 100] {
+            let input = BufReader::with_capacity(chunk, &b"a,  \" 1, 2\"\n b, x y"[..]);
+            let rows = WholeRows::new(input, Some(b',')).dropping_padding(true);
+            assert_eq!(io::read_to_string(rows).expect("valid"), "a,\" 1, 2\"\nb,x y");
         }
     }
 
