@@ -31,7 +31,7 @@ use observe::{advise, bundle, doctor, events, key_usage, metrics, slowlog, stats
 pub fn run(cli: Cli, out: &Output) -> Result<Exit> {
     let app = App { global: cli.global, out: out.clone() };
     let Some(verb) = cli.verb else {
-        out.data(help::top_page(&help::tree()).as_bytes())?;
+        out.data(help::first_screen().as_bytes())?;
         return Ok(Exit::Ok);
     };
 

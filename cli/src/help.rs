@@ -35,11 +35,25 @@ const FIRST_STEPS: &[(&str, &str)] = &[
     ("dcache top", "open the live dashboard"),
 ];
 
-/// Returns the command tree, with the examples and the top-level help page added.
+/// The commands on the first screen, each with a description that fits on its line.
+const FIRST_COMMANDS: [(&str, &str); 12] = [
+    ("node start", "Run a node on this machine"),
+    ("cluster init", "Form a cluster, or start one on this machine"),
+    ("cluster status", "Show the cluster's health"),
+    ("cluster stop", "Stop a cluster on this machine"),
+    ("set", "Store a value"),
+    ("get", "Print a value"),
+    ("del", "Delete keys"),
+    ("scan", "List keys"),
+    ("exec", "Run any Redis command"),
+    ("import", "Load keys from a file or a Redis server"),
+    ("top", "Open the live dashboard"),
+    ("doctor", "Find problems and suggest fixes"),
+];
+
+/// Returns the command tree, with the examples and the first screen added.
 pub fn tree() -> Command {
-    let tree = with_examples(Cli::command(), "");
-    let page = top_page(&tree);
-    tree.override_help(page)
+    with_examples(Cli::command(), "").override_help(first_screen())
 }
 
 fn with_examples(mut command: Command, path: &str) -> Command {
@@ -64,7 +78,19 @@ pub fn examples_of(path: &str) -> Option<&'static [Example]> {
     EXAMPLES.iter().find(|(of, _)| *of == path).map(|(_, examples)| *examples)
 }
 
-/// Returns the top-level help page, which `dcache` prints when run without arguments.
+/// Returns the page that `dcache` and `dcache --help` print. It fits an 80x24 terminal.
+pub fn first_screen() -> String {
+    let mut page = String::from("A distributed, Redis-compatible cache\nUsage: dcache [OPTIONS] <COMMAND>\n\n");
+    for (name, about) in FIRST_COMMANDS {
+        page += &beside(" ", name, about, 18);
+    }
+
+    let _ = writeln!(page, "\nGet started\n{}", commented(&FIRST_STEPS[..3]));
+    page.push_str("Run dcache help for all commands and topics, or dcache COMMAND -h for flags.\n");
+    page
+}
+
+/// Returns the list of all commands and topics, which `dcache help` prints.
 pub fn top_page(tree: &Command) -> String {
     let about = tree.get_about().map(ToString::to_string).unwrap_or_default();
     let mut page = format!("{}\nUsage: dcache [OPTIONS] <COMMAND>\n", wrapped(&about, 0));
@@ -292,6 +318,18 @@ mod tests {
             for verb in command.get_subcommands() {
                 assert!(page.contains(verb.get_name()), "{} {}", command.get_name(), verb.get_name());
             }
+        }
+    }
+
+    #[test]
+    fn first_screen_fits_and_names_real_commands() {
+        let page = first_screen();
+        assert!(page.lines().count() < 24, "the prompt needs a line too");
+        assert!(page.lines().all(|line| line.chars().count() <= layout::WIDTH));
+
+        let tree = tree();
+        for (path, _) in FIRST_COMMANDS {
+            assert!(path.split(' ').try_fold(&tree, |command, name| command.find_subcommand(name)).is_some(), "{path}");
         }
     }
 

@@ -55,3 +55,17 @@ fn wrong_ports_are_identified() {
         wait_until(&text, || joining.log().contains(&text).then_some(()));
     }
 }
+
+#[test]
+fn first_screen_is_short_and_help_lists_everything() {
+    let home = Home::new();
+    let first = home.ok::<&str>(&[]);
+    assert!(first.text().lines().count() < 24 && first.text().contains("dcache help"), "{first:?}");
+
+    for flag in ["-h", "--help"] {
+        assert_eq!(home.ok(&[flag]).text().trim_end(), first.text().trim_end());
+    }
+
+    let all = home.ok(&["help"]);
+    assert!(all.text().contains("snapshot") && all.text().contains("exit-codes"), "{all:?}");
+}

@@ -145,9 +145,12 @@ fn top_once_prints_a_snapshot() {
 #[test]
 fn help_goes_to_stdout_and_topics_exist() {
     let home = Home::new();
-    for args in [&[][..], &["--help"], &["help"], &["-h"]] {
+    let first = "Get started";
+    for (args, heading) in
+        [(&[][..], first), (&["--help"], first), (&["-h"], first), (&["help"], "Cluster (all nodes)")]
+    {
         let page = home.ok(args);
-        assert!(page.text().contains("Cluster (all nodes)") && page.stderr.is_empty(), "{args:?}: {page:?}");
+        assert!(page.text().contains(heading) && page.stderr.is_empty(), "{args:?}: {page:?}");
     }
     let by_flag = home.ok(&["cluster", "init", "--help"]);
     assert!(by_flag.text().contains("Examples:"));
