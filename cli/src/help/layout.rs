@@ -1,6 +1,7 @@
 //! Word wrapping and two-column layout for help text. Data tables are rendered by `dcache_app::output`.
 
 use std::fmt::Write as _;
+use textwrap::{Options, WordSplitter};
 
 pub const WIDTH: usize = 80;
 
@@ -10,23 +11,13 @@ pub fn wrapped(text: &str, indent: usize) -> String {
 
 /// Wraps `text` at [`WIDTH`] columns, indenting the first line by `first` spaces and later lines by `rest`.
 pub fn wrapped_after(text: &str, first: usize, rest: usize) -> String {
-    let mut lines = String::new();
-    let mut line = " ".repeat(first);
-    let mut is_empty = true;
-    for word in text.split_whitespace() {
-        if !is_empty && line.chars().count() + 1 + word.chars().count() > WIDTH {
-            let _ = writeln!(lines, "{line}");
-            line = " ".repeat(rest);
-            is_empty = true;
-        }
-        if !is_empty {
-            line.push(' ');
-        }
-        line.push_str(word);
-        is_empty = false;
-    }
-    let _ = writeln!(lines, "{line}");
-    lines
+    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let first = " ".repeat(first);
+    let rest = " ".repeat(rest);
+
+    // Flags, URLs and paths stay whole, so that they can be copied.
+    let options = Options::new(WIDTH).break_words(false).word_splitter(WordSplitter::NoHyphenation);
+    textwrap::fill(&text, options.initial_indent(&first).subsequent_indent(&rest)) + "\n"
 }
 
 /// Formats a two-column entry: the one-character `mark`, the term `what`, and the description `about` starting at

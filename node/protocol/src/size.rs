@@ -1,32 +1,21 @@
 //! Parsing and formatting of human-readable sizes (`2GiB`, `512 MB`, `64k`) and durations (`10m`, `1h 30m`, `250ms`).
 
+use bytesize::ByteSize;
+
+/// Maximum size, which fits a signed 64-bit integer.
+const SIZE_BYTES_MAX: u64 = 9_000_000_000_000_000_000;
+
 /// Parses a number with an optional, case-insensitive unit into bytes.
 ///
-/// As in Redis, `k`, `m` and `g` are powers of 1000. `KB` is also 1000, while `Ki` and `KiB` are 1024. The largest
-/// prefix is `T`.
+/// As in Redis, `k`, `m` and `g` are powers of 1000. `KB` is also 1000, while `Ki` and `KiB` are 1024.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: f64 =
-        number.parse().map_err(|_| format!("invalid size {text:?}; expected a value such as 256MiB or 2GiB"))?;
-    let factor: f64 = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1.0,
-        "k" | "kb" => 1e3,
-        "m" | "mb" => 1e6,
-        "g" | "gb" => 1e9,
-        "t" | "tb" => 1e12,
-        "ki" | "kib" => 1024.0,
-        "mi" | "mib" => 1048576.0,
-        "gi" | "gib" => 1073741824.0,
-        "ti" | "tib" => 1099511627776.0,
-        other => return Err(format!("unknown unit {other:?} in size {text:?}; use KiB, MiB, GiB or TiB")),
-    };
-    let bytes = number * factor;
-    if !(0.0..=9.0e18).contains(&bytes) {
-        return Err(format!("size {text:?} is out of range"));
+
+    match text.parse() {
+        Ok(ByteSize(bytes @ ..=SIZE_BYTES_MAX)) => Ok(bytes),
+        Ok(_) => Err(format!("size {text:?} is out of range")),
+        Err(_) => Err(format!("invalid size {text:?}; expected a value such as 256MiB or 2GiB")),
     }
-    Ok(bytes as u64)
 }
 
 /// Parses a duration into milliseconds.
@@ -147,6 +136,10 @@ mod tests {
         assert_eq!(parse_size("256MiB"), Ok(268_435_456));
         assert_eq!(parse_size("1.5 GiB"), Ok(1_610_612_736));
         assert_eq!(parse_size("100k"), Ok(100_000));
+        for (text, bytes) in [("7", 7), ("7 b", 7), ("1.5", 1), ("2mb", 2_000_000), ("2Ki", 2048), ("1tib", 1 << 40)] {
+            assert_eq!(parse_size(text), Ok(bytes), "{text}");
+        }
+        assert!(parse_size("-1").is_err() && parse_size("1,5GiB").is_err() && parse_size("99999999TiB").is_err());
         assert!(parse_size("lots").is_err() && parse_size("3 apples").is_err() && parse_size("").is_err());
         assert_eq!(format_size(268_435_456), "256 MiB");
         assert_eq!(format_size(1_610_612_736), "1.50 GiB");

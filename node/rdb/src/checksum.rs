@@ -1,44 +1,15 @@
-//! The checksum of RDB files and `DUMP` payloads: CRC-64/Jones, reflected, with initial value 0. It is computed with
-//! slicing-by-8.
+//! The checksum of RDB files and `DUMP` payloads: CRC-64/Jones, reflected, with initial value 0.
 
-const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
+use crc::{CRC_64_REDIS, Crc, Table};
 
-/// Lookup tables for slicing-by-8. `TABLES[n][b]` is the CRC of byte `b` followed by `n` zero bytes.
-static TABLES: [[u64; 256]; 8] = {
-    let mut tables = [[0; 256]; 8];
-    let mut index = 0;
-    while index < 256 {
-        let mut crc = index as u64;
-        let mut bit = 0;
-        while bit < 8 {
-            crc = if crc & 1 != 0 { crc >> 1 ^ POLYNOMIAL } else { crc >> 1 };
-            bit += 1;
-        }
-        tables[0][index] = crc;
-        index += 1;
-    }
-
-    let mut table = 1;
-    while table < 8 {
-        let mut index = 0;
-        while index < 256 {
-            let before: u64 = tables[table - 1][index];
-            tables[table][index] = tables[0][(before & 255) as usize] ^ before >> 8;
-            index += 1;
-        }
-        table += 1;
-    }
-    tables
-};
+static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 /// Extends the checksum `before` with `bytes`. Pass 0 to start a new checksum.
 pub fn checksum(before: u64, bytes: &[u8]) -> u64 {
-    let (words, rest) = bytes.as_chunks::<8>();
-    let crc = words.iter().fold(before, |crc, word| {
-        let mixed = (crc ^ u64::from_le_bytes(*word)).to_le_bytes();
-        (0..8).fold(0, |crc, index| crc ^ TABLES[7 - index][usize::from(mixed[index])])
-    });
-    rest.iter().fold(crc, |crc, byte| TABLES[0][usize::from(crc as u8 ^ byte)] ^ crc >> 8)
+    // The crate reflects the initial value, but `before` is reflected already.
+    let mut digest = CRC.digest_with_initial(before.reverse_bits());
+    digest.update(bytes);
+    digest.finalize()
 }
 
 #[cfg(test)]
