@@ -46,13 +46,13 @@ use crate::shutdown::{StopSignals, wait_and_stop};
 use crate::{ExitAction, StartError, UNSAVED_KEYS, sentinel};
 use anyhow::Context as _;
 use banner::banner;
+use dcache_base::error::ConfigError;
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_core::{Clock, ListenerKind};
 use dcache_node_io::data::accept::{ClientListener, accept_all};
 use dcache_node_io::data::tls_acceptor::ClientAcceptor;
 use dcache_node_io::data::{script_threads, worker};
-use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls;
 use dcache_node_io::net::tls::ListenerTls;
 use dcache_node_io::net::tls::links::LinkTls;
@@ -342,7 +342,7 @@ fn serve(
         &cluster,
         running,
         finish_dump,
-        config.persist_within,
+        config.persist_timeout,
         begun,
     ));
 

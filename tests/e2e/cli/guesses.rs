@@ -16,6 +16,10 @@ fn guesses_work_or_get_a_useful_hint() {
         ("config rollback", 0, "to go further back"),
         ("namespace set x --ttl 10m", 2, "--default-ttl"),
         ("namespace set default --eviction volatile-lfu", 0, "expiring"),
+        ("namespace set x --grace 10m", 2, "use --stale-while-revalidate"),
+        ("cluster init --local 3 --copies 1", 2, "use --replicas"),
+        ("rebalance apply --moves-at-once 1", 2, "use --max-concurrent-moves"),
+        ("nodes --columns COPIES", 2, "no column named"),
         ("monitor", 2, "dcache trace"),
         ("hgetall h", 2, "dcache exec hgetall"),
         ("keys user:*", 2, "dcache scan"),
@@ -50,4 +54,18 @@ fn wrong_ports_are_identified() {
     for text in [format!("{} is an HTTP port", node.control), format!("{} is a Redis port", node.gateway)] {
         wait_until(&text, || joining.log().contains(&text).then_some(()));
     }
+}
+
+#[test]
+fn first_screen_is_short_and_help_lists_everything() {
+    let home = Home::new();
+    let first = home.ok::<&str>(&[]);
+    assert!(first.text().lines().count() < 24 && first.text().contains("dcache help"), "{first:?}");
+
+    for flag in ["-h", "--help"] {
+        assert_eq!(home.ok(&[flag]).text().trim_end(), first.text().trim_end());
+    }
+
+    let all = home.ok(&["help"]);
+    assert!(all.text().contains("snapshot") && all.text().contains("exit-codes"), "{all:?}");
 }

@@ -11,7 +11,7 @@ use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_app::process_title::original_args;
 use dcache_app::{App, is_describing};
 use dcache_node::config::redis::RedisConfig;
-use dcache_node::{Config, ExitAction, Hooks, ImportRequest, StartOptions, TlsOptions};
+use dcache_node::{Config, ExitAction, Hooks, ImportRequest, StartError, StartOptions, TlsOptions};
 use dcache_protocol::control::{ClusterStatus, DiskStats, NodeStatus, Window};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::text::counted;
@@ -27,6 +27,12 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
     let redis_args = redis_server::args()?;
     if let Some(text) = redis_args.as_deref().and_then(redis_server::information) {
         return app.out.line(&text).map(|()| Exit::Ok);
+    }
+
+    if std::env::var_os("DCACHE_PERSIST_WITHIN").is_some() {
+        return Err(
+            CliError::usage("DCACHE_PERSIST_WITHIN is no longer supported").hint("rename it to DCACHE_PERSIST_TIMEOUT")
+        );
     }
 
     let options = StartOptions {
@@ -61,7 +67,7 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
         log_format: args.log_format,
         audit: args.audit,
         otlp_endpoint: args.otlp_endpoint,
-        persist_within: args.persist_within,
+        persist_timeout: args.persist_timeout,
         persist_key: args.persist_key,
         tls: TlsOptions {
             cert: args.tls.tls_cert,
@@ -103,16 +109,25 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
 
     let redis = config.redis.clone();
     let import = Box::new(move |request: ImportRequest<'_>| import_dump(&app, &redis, request));
-    match dcache_node::run(config, Hooks { import, on_accepting: redis_server::report_ready })? {
+    match dcache_node::run(config, Hooks { import, on_accepting: redis_server::report_ready }).map_err(start_error)? {
         ExitAction::Stop => Ok(Exit::Ok),
         ExitAction::Restart => Err(CliError::failed(format!("cannot restart {}", program.display())).why(again.exec())),
+    }
+}
+
+fn start_error(error: StartError) -> CliError {
+    match error {
+        StartError::Config(error) => error.into(),
+        StartError::Refused(error) => CliError { exit: Exit::Auth, ..error.into() },
+        StartError::OlderPeer(error) => CliError { exit: Exit::Version, ..error.into() },
+        failed => CliError::failed(failed.to_string()),
     }
 }
 
 fn import_dump(app: &App, redis: &RedisConfig, request: ImportRequest<'_>) -> std::result::Result<String, String> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
-    let imported = runtime.block_on(dcache_bulk::import::import_at_startup(app, redis, request));
+    let imported = runtime.block_on(dcache_transfer::import::import_at_startup(app, redis, request));
     imported.map_err(|error| [error.message].into_iter().chain(error.why).collect::<Vec<_>>().join(": "))
 }
 
@@ -215,10 +230,8 @@ pub const COLUMNS: &[Column] = &[
         "up, silent (marked up but not responding) or down; also joined, draining, drained or maint; * marks the metadata leader",
     ),
     Column::new("PRIM", "number of partitions that the node serves as primary").number(),
-    Column::new("REPLICAS", "number of replicas that the node holds; in sync/total if some are not in sync")
-        .alias("COPIES")
-        .number(),
-    Column::new("KEYS", "number of keys that the node serves as primary").alias("ITEMS").number(),
+    Column::new("REPLICAS", "number of replicas that the node holds; in sync/total if some are not in sync").number(),
+    Column::new("KEYS", "number of keys that the node serves as primary").number(),
     Column::new("MEM", "memory used by cached data, and the limit").number(),
     Column::new("OPS/S", "requests per second that the node currently serves, including forwarded ones").number(),
     Column::new("HIT", "hit ratio over the last minute").number(),

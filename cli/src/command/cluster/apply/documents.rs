@@ -5,7 +5,7 @@
 use crate::command::cluster::spec_files::NamespaceFile;
 use dcache_app::auth::secret;
 use dcache_app::error::{CliError, Result};
-use dcache_node::{parse_yaml, read_config};
+use dcache_base::yaml::{parse_yaml, read_config};
 use dcache_protocol::Role;
 use dcache_protocol::apply::{ApplyRequest, DeclaredUser};
 use dcache_protocol::control::API_VERSION;
@@ -81,9 +81,7 @@ struct UserDocument {
     rules: Strings,
     role: Option<Role>,
     enabled: Option<bool>,
-    #[serde(alias = "passwordFile")]
     password_file: Option<Strings>,
-    #[serde(alias = "passwordHash")]
     password_hash: Option<Strings>,
 }
 

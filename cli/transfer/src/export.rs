@@ -1,0 +1,341 @@
+//! `dcache export`: writes the keys of the cluster or of one namespace to an RDB, NDJSON or CSV file.
+//!
+//! The file is written atomically, so it is either complete or absent.
+
+mod local;
+mod rows;
+
+use crate::args::{ExportArgs as Args, Server};
+use dcache_app::CommandFuture;
+use dcache_app::error::{CliError, Result};
+use dcache_app::exit::Exit;
+use dcache_app::gateway::GatewayClient;
+use dcache_app::gateway::glob_of_prefix;
+use dcache_app::output::{Style, TransferProgress, clean, paint};
+use dcache_app::signals::CliSignals;
+use dcache_app::{App, is_describing};
+use dcache_node::SavedKeys;
+use dcache_protocol::size::format_size;
+use dcache_protocol::text::counted;
+use dcache_rdb::RdbVersion;
+use dcache_rdb::export::{Export, ExportFilter};
+use local::LocalServer;
+use rows::{RowWriter, TextFormat};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// Maximum number of attempts. The export restarts if a partition's primary changes while it runs.
+const TRIES: u32 = 3;
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ExportReport<'a> {
+    file: String,
+    keys: u64,
+    bytes: u64,
+    /// Number of keys that were exported incompletely, by the kind of data that was omitted.
+    partly: BTreeMap<&'a str, u64>,
+    source: ExportSource,
+    /// Whether the file has a format that Valkey cannot load, although the user did not ask for it.
+    #[serde(skip)]
+    needs_redis: bool,
+}
+
+/// The server that was read.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ExportSource {
+    /// The address of the gateway, or the path of the Unix socket. `None` if the node is stopped.
+    address: Option<String>,
+    /// The name of the cluster. `None` for a standalone node.
+    cluster: Option<String>,
+    /// The data directory of the node that responded.
+    data_dir: String,
+}
+
+impl std::fmt::Display for ExportSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match (&self.address, &self.cluster) {
+            (Some(address), Some(name)) => write!(f, "cluster {name} at {address}"),
+            (Some(address), None) => write!(f, "the server at {address} ({})", self.data_dir),
+            (None, _) => write!(f, "the saved keys in {}", self.data_dir),
+        }
+    }
+}
+
+/// Runs `dcache export`.
+pub fn export<'a>(app: &'a App, args: &'a Args) -> CommandFuture<'a> {
+    Box::pin(run_export(app, args))
+}
+
+async fn run_export(app: &App, args: &Args) -> Result<Exit> {
+    if is_describing(app) {
+        app.out.describe(
+            &[],
+            "ExportReport",
+            &["file", "keys", "bytes", "partly (by kind of omitted data)", "source (address, cluster, dataDir)"],
+        )?;
+        return Ok(Exit::Ok);
+    }
+    let mut signals = CliSignals::listen()?;
+    tokio::select! {
+        // Dropping the `write` future removes the partial file.
+        signal = signals.next() => Ok(signal),
+        done = write(app, args) => done,
+    }
+}
+
+/// Returns the output path and the text format. `None` means RDB.
+fn target(args: &Args) -> (&Path, Option<TextFormat>) {
+    match (&args.rdb, &args.ndjson, &args.csv) {
+        (Some(path), ..) => (path, None),
+        (_, Some(path), _) => (path, Some(TextFormat::Ndjson)),
+        (_, _, path) => (path.as_deref().unwrap_or(Path::new("-")), Some(TextFormat::Csv)),
+    }
+}
+
+async fn write(app: &App, args: &Args) -> Result<Exit> {
+    let (path, _) = target(args);
+    if path.as_os_str() == "-" {
+        // Buffer in a temporary file, because the export may restart and stdout cannot be rewound.
+        let whole =
+            tempfile::NamedTempFile::new().map_err(|error| unwritable(Path::new("a temporary file"), &error))?;
+        let exit = write_to(app, args, whole.path()).await?;
+
+        let mut file = File::open(whole.path()).map_err(|error| unwritable(whole.path(), &error))?;
+        let mut bytes = vec![0; 1 << 20];
+        loop {
+            match file.read(&mut bytes).map_err(|error| unwritable(path, &error))? {
+                0 => return Ok(exit),
+                length => app.out.data(&bytes[..length])?,
+            }
+        }
+    }
+
+    write_to(app, args, path).await
+}
+
+async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
+    if let Some(dir) = &args.data_dir {
+        let (mut gateway, source) = open_directory(app, args, dir).await?;
+        let mut file = NewFile::create(path).map_err(|error| unwritable(path, &error))?;
+        let report = fill(app, args, &mut gateway, &source, &mut file).await?;
+        return finish(app, args, path, file, &report);
+    }
+
+    let (mut gateway, source) = connect(app, args).await?;
+
+    for _ in 0..TRIES {
+        let before = gateway.primaries().await?;
+        let level = gateway.level().await?;
+        let mut file = NewFile::create(path).map_err(|error| unwritable(path, &error))?;
+        let report = fill(app, args, &mut gateway, &source, &mut file).await?;
+        if gateway.primaries().await? != before {
+            app.out.status("partitions moved during the export, so keys may be missing; restarting the export");
+            continue;
+        }
+        if gateway.level().await? != level {
+            app.out.status("the cluster was upgraded during the export, so keys may repeat; restarting the export");
+            continue;
+        }
+
+        return finish(app, args, path, file, &report);
+    }
+
+    Err(CliError::new(Exit::Conflict, format!("{} was not written", path.display()))
+        .why("partitions kept moving between nodes")
+        .hint("wait for the moves to finish: dcache op list"))
+}
+
+/// Puts the complete file in its place, and reports the result.
+fn finish(app: &App, args: &Args, path: &Path, file: NewFile, report: &ExportReport<'_>) -> Result<Exit> {
+    file.finish().map_err(|error| unwritable(path, &error))?;
+
+    if target(args).0 == path {
+        print(app, report)?;
+    } else {
+        app.out.status(&format!("read from {}", clean(&report.source.to_string())));
+    }
+    Ok(Exit::Ok)
+}
+
+/// Loads the keys of a stopped node into this process, and connects to them.
+async fn open_directory(app: &App, args: &Args, dir: &Path) -> Result<(GatewayClient, ExportSource)> {
+    let (sender, loaded) = tokio::sync::oneshot::channel();
+    let owned_dir = dir.to_owned();
+    let keys = args.persist_key.clone();
+
+    // The load can take minutes. On its own thread, it does not delay the response to a signal.
+    std::thread::spawn(move || _ = sender.send(SavedKeys::load(&owned_dir, &keys)));
+    let saved = loaded.await.map_err(|_| CliError::failed("the keys could not be loaded"))??;
+
+    let mut gateway = GatewayClient::over(app, saved.socket)?;
+    if let Some(name) = &args.namespace {
+        gateway.enter(name, saved.namespaces).await?;
+    }
+    gateway.select(args.db).await?;
+
+    Ok((gateway, ExportSource { address: None, cluster: None, data_dir: dir.display().to_string() }))
+}
+
+/// Connects to the selected cluster, or else to the server that the current or the output directory belongs to.
+async fn connect(app: &App, args: &Args) -> Result<(GatewayClient, ExportSource)> {
+    let local = LocalServer::find(app, target(args).0)?;
+    let app = local.as_ref().map_or_else(|| app.clone(), |server| server.select(app));
+
+    let mut gateway = GatewayClient::open(&app, args.namespace.as_deref()).await?;
+    let node = gateway.node().await?;
+    if let Some(server) = local {
+        server.check(&node)?;
+    }
+    gateway.select(args.db).await?;
+
+    let source = ExportSource {
+        address: Some(gateway.connection().address().into()),
+        cluster: (!node.cluster_id.is_empty()).then_some(node.cluster_name),
+        data_dir: node.data_dir,
+    };
+    Ok((gateway, source))
+}
+
+async fn fill<'a>(
+    app: &App,
+    args: &Args,
+    gateway: &mut GatewayClient,
+    source: &ExportSource,
+    file: &mut NewFile,
+) -> Result<ExportReport<'a>> {
+    let (path, format) = target(args);
+    let mut rows = format.map(RowWriter::new);
+    let own_pattern = args.pattern.as_ref().map(|pattern| pattern.as_bytes().to_vec());
+    let wanted = ExportFilter {
+        databases: args.db.map_or_else(|| gateway.databases(), |number| vec![number]),
+        pattern: own_pattern.or_else(|| gateway.prefix().map(|prefix| glob_of_prefix(prefix.as_bytes()))),
+        // Redis 5 and 6 do not support functions, and abort when a file contains a library.
+        has_libraries: format.is_none()
+            && args.namespace.is_none()
+            && args.pattern.is_none()
+            && args.version.is_none_or(|version| version >= RdbVersion::REDIS_7),
+        version: args.version.or(format.map(|_| RdbVersion::REDIS_7_4)),
+    };
+    let mut export = if args.server == Some(Server::Valkey) { Export::for_valkey(wanted) } else { Export::new(wanted) };
+
+    let shown = TransferProgress::start(&app.out, None);
+    let mut selected = None;
+    while let Some(batch) = export.next_batch() {
+        if selected != Some(batch.database) {
+            gateway.call(&[&b"SELECT"[..], batch.database.to_string().as_bytes()]).await?;
+            selected = Some(batch.database);
+        }
+
+        let replies = gateway.pipeline(&batch.requests).await?;
+        export.take_replies(replies).map_err(|text| CliError::from_reply(&text))?;
+        export.keep(|database, key| gateway.is_inside_of(database, key));
+
+        let bytes = export.take_bytes();
+        let written = match &mut rows {
+            Some(rows) => rows.take(&bytes).and_then(|text| file.write(&text)),
+            None => file.write(&bytes),
+        };
+        written.map_err(|error| unwritable(path, &error))?;
+        shown.show(file.bytes, export.keys, 0);
+    }
+    shown.finish();
+
+    let keys = export.keys;
+    let mut partly = std::mem::take(&mut export.partly);
+    let mut needs_redis = false;
+    match rows {
+        Some(rows) => partly.extend(rows.into_partly()),
+        None => {
+            let (end, head) = export.finish();
+            needs_redis = head.is_some() && args.server.is_none();
+            file.write(&end).and_then(|()| file.replace_head(head)).map_err(|error| unwritable(path, &error))?;
+        }
+    }
+
+    Ok(ExportReport {
+        file: path.display().to_string(),
+        keys,
+        bytes: file.bytes,
+        partly,
+        source: source.clone(),
+        needs_redis,
+    })
+}
+
+fn print(app: &App, report: &ExportReport<'_>) -> Result<()> {
+    if report.needs_redis {
+        let text = "hash fields have TTLs, so the file needs Redis 7.4 or later; for Valkey, export with --for valkey";
+        app.out.status(&format!("{} {text}", paint(Style::Yellow, "!")));
+    }
+    if app.out.is_machine() {
+        return app.out.object("ExportReport", report);
+    }
+    for (what, keys) in &report.partly {
+        app.out.status(&format!("{} exported without {what}: {}", paint(Style::Yellow, "!"), counted(keys, "key")));
+    }
+    let sign = paint(Style::Green, "✔");
+    app.out.status(&format!(
+        "{sign} exported {} ({}) to {} from {}",
+        counted(report.keys, "key"),
+        format_size(report.bytes),
+        report.file,
+        clean(&report.source.to_string())
+    ));
+    Ok(())
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> CliError {
+    CliError::failed(format!("cannot write {}", path.display())).why(error)
+}
+
+/// An output file that keeps a temporary name until it is complete. An unfinished file is removed on drop.
+struct NewFile {
+    path: PathBuf,
+    temporary: PathBuf,
+    file: File,
+    bytes: u64,
+}
+
+impl NewFile {
+    fn create(path: &Path) -> io::Result<NewFile> {
+        if path.file_name().is_none() || path.is_dir() {
+            return Err(io::Error::new(io::ErrorKind::IsADirectory, "it is a directory"));
+        }
+        let mut temporary = path.as_os_str().to_owned();
+        temporary.push(format!(".{}.tmp", std::process::id()));
+        let temporary = PathBuf::from(temporary);
+        let file = File::create(&temporary)?;
+        Ok(NewFile { path: path.into(), temporary, file, bytes: 0 })
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.bytes += bytes.len() as u64;
+        self.file.write_all(bytes)
+    }
+
+    fn replace_head(&mut self, head: Option<Vec<u8>>) -> io::Result<()> {
+        let Some(head) = head else { return Ok(()) };
+        self.file.seek(SeekFrom::Start(0))?;
+        self.file.write_all(&head)
+    }
+
+    fn finish(self) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(&self.temporary, &self.path)?;
+        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        File::open(dir)?.sync_all()
+    }
+}
+
+impl Drop for NewFile {
+    fn drop(&mut self) {
+        // The temporary file no longer exists if `finish` has renamed it.
+        let _ = fs::remove_file(&self.temporary);
+    }
+}
