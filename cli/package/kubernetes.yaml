@@ -1,4 +1,4 @@
-# Generated from the Helm chart by cli/package/manifest. For a password or TLS, use the chart: dcache help kubernetes
+# Generated from the Helm chart by cli/package/manifest. For a password or TLS, use the chart: dcache help install
 #
 # A three-node cluster that forms automatically and supports rolling updates without losing keys:
 #

@@ -2,7 +2,7 @@
 #
 #   validate   dcache node start --file /etc/dcache/node.yaml --check
 #   apply      systemctl restart dcache        (for certificates only: systemctl reload dcache)
-#   read more  man dcache-install, man dcache.yaml
+#   read more  man dcache-install, man dcache-production
 apiVersion: dcache/v1
 kind: Node
 
@@ -107,7 +107,7 @@ log-format: text
 # Allow the DEBUG command, which lets one client block all others. For test suites only.
 #debug-commands: false
 
-# --- TLS for clients and operators (man dcache-tls)
+# --- TLS for clients and operators (man dcache-security)
 
 #tls:
   # PEM certificate chain (server certificate first) and its private key. Both must be readable by the user dcache.

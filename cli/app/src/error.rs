@@ -211,11 +211,13 @@ fn hint_of(why: &HandshakeError, error: CliError) -> CliError {
         HandshakeError::Expired => {
             error.hint("renew the node's certificate files; it reloads them within a minute, or on SIGHUP")
         }
-        HandshakeError::NotTls => error.hint("omit https:// and --cacert, or enable TLS on the node: dcache help tls"),
+        HandshakeError::NotTls => {
+            error.hint("omit https:// and --cacert, or enable TLS on the node: dcache help security")
+        }
         HandshakeError::Refused(_) => {
             error.hint("pass a client certificate that the node trusts: --cert FILE --cert-key FILE")
         }
-        HandshakeError::Other(_) => error.hint("see dcache help tls"),
+        HandshakeError::Other(_) => error.hint("see dcache help security"),
     }
 }
 

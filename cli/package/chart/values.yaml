@@ -1,4 +1,4 @@
-# See `dcache help kubernetes`. Build the image from cli/package/Containerfile.
+# See `dcache help install`. Build the image from cli/package/Containerfile.
 
 # Resources are named RELEASE-dcache. Set these only at the install: a new name is a new, empty cluster.
 nameOverride: ''           # replaces `dcache` in the name; each further alias of this chart needs its own
@@ -65,7 +65,7 @@ networkPolicy:
   enabled: true
   extraClients: []         # NetworkPolicy peers that may connect, besides the pods of this Kubernetes namespace
 
-# These three are applied after every install and upgrade; see `dcache help declarative`.
+# These three are applied after every install and upgrade; see `dcache help namespaces`.
 namespaces: {}             # such as {sessions: {match: {prefix: 'session:'}, default-ttl: 30m}}
 users: {}                  # such as {app: {rules: '~session:* +@read +@write', existingSecret: app, key: password}}
 settings: {}               # such as {timeout: 5m}

@@ -63,7 +63,7 @@ impl CommandLine {
         let path = path.join(" ");
         if path == "help" {
             // Some aliases are also the names of topics.
-            let is_topic = matches!(&args[at..], [word] if topics::names().any(|name| word == name));
+            let is_topic = matches!(&args[at..], [word] if word.to_str().is_some_and(topics::exists));
             if !is_topic {
                 expand_alias(&mut args, at);
             }

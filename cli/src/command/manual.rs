@@ -81,8 +81,8 @@ pub fn man(app: &App, args: &Man) -> Result<Exit> {
         for (file, roff) in topics::pages().filter_map(docs::man) {
             pages.push((file, rendered(&roff)?));
         }
-        for (alias, topic) in topics::ALIASES {
-            pages.push((format!("dcache-{alias}.7"), format!(".so man7/dcache-{topic}.7\n").into_bytes()));
+        for (section, topic) in topics::SECTIONS {
+            pages.push((format!("dcache-{section}.7"), format!(".so man7/dcache-{topic}.7\n").into_bytes()));
         }
         return pages.iter().try_for_each(|(file, page)| write(dir, file, page)).map(|()| Exit::Ok);
     }
@@ -220,10 +220,10 @@ fn see_also(path: &str) -> Roff {
     let parent = path.rsplit_once(' ').map(|(noun, _)| format!("dcache-{noun}(1), "));
     // The main page links to every topic. A command's page links to its parent and the reference pages.
     let parent = parent.unwrap_or_else(|| match path {
-        "" => topics::pages().filter(|name| *name != "config").map(|name| docs::reference(name) + ", ").collect(),
+        "" => topics::pages().map(|name| docs::reference(name) + ", ").collect(),
         _ => "dcache(1), ".into(),
     });
-    roff.text([roman(format!("{parent}dcache-exit-codes(7), dcache-commands(7), dcache.yaml(5)"))]);
+    roff.text([roman(format!("{parent}dcache-exit-codes(7), dcache-commands(7)"))]);
     roff
 }
 

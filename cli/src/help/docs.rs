@@ -112,12 +112,9 @@ pub fn text(name: &str) -> Option<String> {
     Some(text)
 }
 
-/// Returns the name and section of a topic's man page, such as `dcache-tls(7)`.
+/// Returns the name and section of a topic's man page, such as `dcache-security(7)`.
 pub fn reference(name: &str) -> String {
-    match topics::resolve(name) {
-        "config" => "dcache.yaml(5)".into(),
-        name => format!("dcache-{name}(7)"),
-    }
+    format!("dcache-{}(7)", topics::resolve(name))
 }
 
 /// Renders a topic as a man page. Returns the file name and the page.
@@ -190,12 +187,12 @@ mod tests {
 
     #[test]
     fn titles_headings_and_tables_are_rendered() {
-        let page = text("replication").expect("a page");
+        let page = text("guarantees").expect("a page");
         for part in [
-            "Replication, consistency",
-            "\n\nConsistency\n\n",
-            "\n  event: a write is acknowledged\n",
-            "`strong` (default): once",
+            "Guarantees: order",
+            "\n\nWhat a failure loses\n\n",
+            "\n  event: a node crashes, hangs or is cut off\n",
+            "`strong`, the default: no acknowledged",
         ] {
             assert!(page.contains(part), "{part}: {page}");
         }

@@ -630,7 +630,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
     (
         "apply",
         &[
-            ("dcache apply -f cache.yaml", "apply a file; for the format, see dcache help declarative"),
+            ("dcache apply -f cache.yaml", "apply a file; for the format, see dcache help namespaces"),
             ("dcache apply -f cache/ --dry-run --exit-code", "show the diff; exit with code 10 if there is one"),
             ("dcache apply -f cache/ --prune --yes", "also delete objects that were removed from the files"),
         ],

@@ -36,13 +36,13 @@ const POINTERS: &[(&str, &[&str], &str)] = &[
         "",
         &["configure", "settings", "parameter", "parameters"],
         "dcache config get; for key policies and limits: dcache namespace set; for config files: dcache \
-             help config",
+             help production",
     ),
     ("", &["slow", "latency"], "dcache slowlog; for latency by command: dcache stats latency commands"),
     ("", &["log", "history"], "dcache node logs; for cluster events: dcache events"),
     ("", &["monitor", "watch", "dashboard", "ui"], "for live requests: dcache trace; for the dashboard: dcache top"),
     ("", &["prometheus", "grafana"], "dcache metrics scrape, dcache metrics alerts, dcache metrics grafana"),
-    ("", &["otlp", "otel", "opentelemetry", "spans"], "dcache node start --otlp-endpoint URL; dcache help nodes"),
+    ("", &["otlp", "otel", "opentelemetry", "spans"], "dcache node start --otlp-endpoint URL; dcache help monitoring"),
     ("", &["search", "find"], "dcache scan 'user:*'"),
     ("", &["hot", "hotkeys", "bigkeys", "memkeys"], "dcache keys hot, dcache keys big"),
     (
@@ -81,7 +81,7 @@ const POINTERS: &[(&str, &[&str], &str)] = &[
     (
         "",
         &["certs", "certificate", "tls", "ssl", "encrypt", "security"],
-        "for client connections: dcache help tls; for peer connections: dcache help security",
+        "for client and peer connections: dcache help security",
     ),
     ("", &["cli", "shell", "connect"], "dcache exec COMMAND, or any Redis client, such as redis-cli -p 6379"),
     ("", &["use", "switch", "profile"], "dcache context use NAME"),

@@ -155,7 +155,7 @@ fn help_goes_to_stdout_and_topics_exist() {
     let by_flag = home.ok(&["cluster", "init", "--help"]);
     assert!(by_flag.text().contains("Examples:"));
     assert_eq!(home.ok(&["help", "cluster", "init"]).text(), by_flag.text());
-    for topic in ["exit-codes", "environment", "formats", "patterns", "config", "glossary", "commands", "copies"] {
+    for topic in ["exit-codes", "environment", "formats", "patterns", "config", "glossary", "commands", "users"] {
         assert!(home.ok(&["help", topic]).text().len() > 200, "{topic}");
         assert!(home.ok(&["help"]).text().contains(topic), "{topic}");
     }

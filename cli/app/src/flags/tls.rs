@@ -28,7 +28,7 @@ fn modes() -> PossibleValuesParser {
 
 /// The flags that set a node's certificate and the TLS mode of each port.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Encryption (dcache help tls)")]
+#[command(next_help_heading = "Encryption (dcache help security)")]
 pub struct NodeTls {
     /// PEM certificate chain: server certificate first, then intermediates
     #[arg(long, env = "DCACHE_TLS_CERT", value_name = "FILE", value_hint = ValueHint::FilePath)]

@@ -20,7 +20,7 @@ const READY: &str = "ready";
 const USAGE: &str = "Usage: redis-server [FILE] [--DIRECTIVE VALUE...]...
 
 Start a dcache node with a Redis or Valkey configuration. Directives on the
-command line follow those in the file. See: dcache help redis-conf";
+command line follow those in the file. See: dcache help migration";
 
 /// Returns whether the program was called by the name of a Redis or Valkey server.
 pub fn is_program() -> bool {

@@ -363,7 +363,7 @@ mod tests {
 
     #[test]
     fn config_docs_have_valid_examples_and_all_fields() {
-        let page = include_str!("../../../docs/config.md");
+        let page = include_str!("../../../docs/production.md");
         let example = |begin: &str| {
             let (_, text) = page.split_once(&format!("```yaml\n{begin}")).unwrap();
             format!("{begin}{}", text.split("```").next().unwrap())

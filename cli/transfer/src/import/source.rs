@@ -289,7 +289,7 @@ impl ImportSource {
             ReadingEnd::Io(error) => Err(unreadable(&self.name, &error)),
             ReadingEnd::Foreign(why) => Err(CliError::usage(format!("cannot import {}", self.name))
                 .why(why)
-                .hint("see the row format: dcache help import-export")),
+                .hint("see the row format: dcache help migration")),
             ReadingEnd::Broken(why) => Err(CliError::new(Exit::Partial, format!("cannot read all of {}", self.name))
                 .why(why)
                 .hint("the rows before that line were read")),

@@ -135,7 +135,7 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
         evidence
             .status
             .open_nodes()
-            .map(|nodes| finding("SEC-01", None, nodes, "require clients to authenticate: dcache help users")),
+            .map(|nodes| finding("SEC-01", None, nodes, "require clients to authenticate: dcache help security")),
     );
 
     findings.cold_sort_by_key(|finding| std::cmp::Reverse(finding.level));

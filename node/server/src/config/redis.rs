@@ -277,7 +277,7 @@ impl RedisConfig {
         }
         Err(ConfigError::usage("cannot start with this Redis configuration")
             .why(refusals.into_values().collect::<Vec<_>>().join("\n"))
-            .hint("change or remove these directives; see dcache help redis-conf"))
+            .hint("change or remove these directives; see dcache help migration"))
     }
 
     /// Keeps the value of a parameter that has no effect, if `CONFIG GET` shows it.

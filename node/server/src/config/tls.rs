@@ -89,7 +89,7 @@ pub fn resolve(
             }
             return Err(ConfigError::usage("TLS is enabled but no certificate is set")
                 .why("a TLS listener needs a certificate and its private key")
-                .hint("pass --tls-cert node.crt --tls-key node.key (see dcache help tls)"));
+                .hint("pass --tls-cert node.crt --tls-key node.key (see dcache help security)"));
         }
         (given, _) => {
             let (has, lacks) = if given.is_some() { ("cert", "key") } else { ("key", "cert") };

@@ -47,7 +47,7 @@ pub fn load(paths: &[PathBuf]) -> Result<ApplyRequest> {
         // With `--prune`, the empty output of a failed generator would otherwise delete everything.
         if count == 0 {
             return Err(CliError::usage(format!("no documents found in {}", name_of(given)))
-                .hint("for the format, see dcache help declarative"));
+                .hint("for the format, see dcache help namespaces"));
         }
     }
 

@@ -73,7 +73,7 @@ pub async fn set(app: &App, control: &Control, args: &NamespaceSet) -> Result<Ex
 pub async fn edit(app: &App, control: &Control, name: &str) -> Result<Exit> {
     let before = NamespaceDeclaration::from_spec(&find(control, name).await?.spec);
     let text = dcache_app::output::to_yaml(&before).map_err(|error| CliError::failed(error.to_string()))?;
-    let text = format!("# Namespace {name}. For the available fields, see dcache help config\n{text}");
+    let text = format!("# Namespace {name}. For the available fields, see dcache help production\n{text}");
     let Some(edited) = crate::edit::edit(&text, app.global.no_input)? else {
         app.out.status("nothing was changed");
         return Ok(Exit::Ok);

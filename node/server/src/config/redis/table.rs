@@ -114,7 +114,7 @@ const RULES: &[(&str, Rule, &str)] = &[
     ("import-mode", Only(&["no"]), "keys always expire; migrate with dcache import"),
 
     ("tls-ciphers tls-ciphersuites", Differs(&[""]), "the cipher suites are fixed; all have forward secrecy and AEAD"),
-    ("tls-auth-clients-user", Differs(&["off"]), "certificate logins are set up per user; see dcache help tls"),
+    ("tls-auth-clients-user", Differs(&["off"]), "certificate logins are set up per user; see dcache help security"),
     ("syslog-enabled", Differs(&["no"]), "the log goes to stderr or to logfile"),
     ("proto-max-bulk-len", Differs(&["512mb", "536870912"]), "the limit is always 512 MiB"),
     ("client-query-buffer-limit maxmemory-clients", Differs(&["0", "1gb", "1073741824"]), "client buffers are limited in proportion to the node's memory"),

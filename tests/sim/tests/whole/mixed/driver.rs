@@ -432,7 +432,7 @@ impl Driver {
             && !has_all_keys;
         let is_strong = strong == unit.keys.len() || (strong > 0 && has_used_all);
 
-        // These are the exceptions under "Failures" and "Limits" in `transactions.md`.
+        // These are the exceptions under "What a failure loses" in `guarantees.md`.
         let is_cached =
             unit.watch.is_none() && unit.only_replaces_values() && specs().any(|spec| !spec.protects_keys());
         let has_replicas = self.world.layout.replicas > 0;
@@ -486,7 +486,7 @@ impl Driver {
         self.excuse_listing(unit);
         self.has_refused_write |= matches!(outcome, Outcome::Refused(_)) && unit.writes() && self.causes.has_fault();
 
-        // Without replicas, a node that is marked down can return with its part ("Failures" in `transactions.md`).
+        // Without replicas, a node that is marked down can return with its part ("What a failure loses" in `guarantees.md`).
         let may_keep_part = unit.keys.iter().any(|key| self.causes.has_no_replica(*key));
         let is_strong = |key: &KeyId| self.causes.spec(*key).consistency == Consistency::Strong;
         let is_spread = unit.keys.len() > 1 && !unit.keys.iter().all(is_strong);
