@@ -4,9 +4,9 @@ use crate::help::docs;
 use crate::help::layout::{beside, wrapped, wrapped_after};
 use clap_mangen::roff::{Roff, bold, italic, roman};
 use dcache_app::error::{CliError, Result, nearest};
-use dcache_node::commands::differences::{ABSENT, GENERAL, is_different, of, why_absent};
-use dcache_node::commands::manual::{GROUPS, at_gateway, in_group, syntax, title};
-use dcache_node::commands::{COMMANDS, Command};
+use dcache_commands::differences::{ABSENT, GENERAL, is_different, of, why_absent};
+use dcache_commands::manual::{GROUPS, at_gateway, in_group, syntax, title};
+use dcache_commands::{COMMANDS, Command};
 use std::fmt::Write as _;
 
 /// Terminal column at which command summaries start.

@@ -163,7 +163,7 @@ fn for_word(path: &str, word: &str) -> Option<String> {
         ("keys", _) if !word.starts_with('-') => {
             Some("to list keys: dcache scan 'user:*'; for reports: dcache keys hot|big|groups|sample".into())
         }
-        ("", _) => dcache_node::commands::lookup(word.as_bytes())
+        ("", _) => dcache_commands::lookup(word.as_bytes())
             .map(|_| format!("this is a Redis command: dcache exec {word} ...")),
         _ => None,
     }

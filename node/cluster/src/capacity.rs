@@ -9,7 +9,6 @@ use crate::plan::Load;
 use dcache_protocol::control::NodeReport;
 use dcache_protocol::operation::Move;
 use dcache_protocol::size::format_size;
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NamespaceSpec, NodeId};
 use std::collections::BTreeMap;
 
@@ -117,7 +116,7 @@ fn growth_by_node(
     spec: &NamespaceSpec,
 ) -> BTreeMap<NodeId, Size> {
     let holders = if spec.replicas == Some(0) { 1 } else { usize::MAX };
-    let sizes: BTreeMap<NodeId, Size> = reports.iter().map(|report| (report.id, Size::of(report, spec))).cold_collect();
+    let sizes: BTreeMap<NodeId, Size> = reports.iter().map(|report| (report.id, Size::of(report, spec))).collect();
 
     let mut held_bytes: BTreeMap<NodeId, u64> = BTreeMap::new();
     for (number, partition) in metadata.table.iter().enumerate() {

@@ -11,7 +11,6 @@
 //! All changes are applied from the log, so this module is pure and never reads a clock: lease expiry arrives as a
 //! command. Data replication is in [`crate::replication`], and lease expiry is decided in [`crate::membership`].
 
-use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::{Incarnation, NodeId, NodeRecord, NodeState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -43,7 +42,7 @@ impl Registry {
             let is_alive = node.state == NodeState::Up;
             (node.id, RegisteredProcess { incarnation: node.incarnation, is_alive })
         };
-        Registry(nodes.map(registered).cold_collect())
+        Registry(nodes.map(registered).collect())
     }
 
     /// Registers `member` as alive, replacing any earlier process of its node.
@@ -386,7 +385,7 @@ impl Configuration {
     fn order(&mut self) {
         self.departed.retain(|member| self.replicas.contains(&member.node));
         let place = |member: &Member| self.replicas.iter().position(|node| *node == member.node);
-        self.in_sync.cold_sort_by_key(place);
+        self.in_sync.sort_by_key(place);
     }
 
     /// Handles the lease expiry of all `members` at once, promoting a replica if necessary.
@@ -563,7 +562,7 @@ impl Configuration {
     /// acted on.
     pub fn check(&self) -> Result<(), String> {
         let mut nodes: Vec<NodeId> = self.in_sync.iter().map(|member| member.node).collect();
-        nodes.cold_sort();
+        nodes.sort();
         nodes.dedup();
         if nodes.len() != self.in_sync.len() {
             return Err(format!("a duplicate node in the in-sync set {:?}", self.in_sync));

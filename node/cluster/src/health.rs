@@ -14,7 +14,6 @@ use crate::metadata::Metadata;
 use dcache_protocol::checks::finding;
 use dcache_protocol::control::{Finding, Health, NodeStatus, OperationBrief, Severity};
 use dcache_protocol::operation::{OperationKind, OperationState};
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::text::{counted, counted_as};
 use dcache_protocol::{Eviction, Share, SlotRange};
 use std::collections::BTreeSet;
@@ -174,7 +173,7 @@ pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
     findings.extend(snapshot.nodes.iter().filter_map(mostly_protected));
     findings.extend_from_slice(snapshot.metadata_findings);
 
-    findings.cold_sort_by_key(|finding| std::cmp::Reverse(finding.level));
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
     let health = match findings.first().map(|finding| finding.level) {
         Some(Severity::Critical) => Health::Critical,
         Some(Severity::Warning) => Health::Degraded,

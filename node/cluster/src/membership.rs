@@ -13,7 +13,6 @@
 use crate::failover::Member;
 use crate::lease::Leases;
 use crate::metadata::{Command, Metadata};
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{Incarnation, NodeId, NodeRecord, NodeState};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -118,7 +117,7 @@ impl Membership {
     pub fn expired(&mut self, now: Duration, metadata: &Metadata) -> Option<Command> {
         let leases = self.leases.as_mut()?;
 
-        let registered = metadata.nodes.values().map(|node| (node.id, node.incarnation)).cold_collect();
+        let registered = metadata.nodes.values().map(|node| (node.id, node.incarnation)).collect();
         if let Some(seen) = self.seen.replace(registered) {
             // A newly registered process gets a full lease period for its first heartbeat.
             let is_new = |node: &&NodeRecord| seen.get(&node.id) != Some(&node.incarnation);

@@ -34,7 +34,6 @@ use crate::metadata::{Command, Metadata, OperationStep};
 use crate::repair::{Members, leaving_nodes, quorum_depends_on};
 use crate::snapshot;
 use dcache_protocol::operation::{Move, MoveState, Operation, OperationId, OperationKind, OperationState, Pace};
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::text::{counted, counted_as};
 use dcache_protocol::{NodeId, NodeState, PartitionId, Share};
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,7 +116,7 @@ impl Operations {
         let is_down = |node: &NodeId| metadata.nodes.get(node).is_none_or(|node| node.state == NodeState::Down);
         self.away_since.retain(|node, _| is_down(node));
         let mut goals: Vec<NodeId> = operation.moves.iter().flat_map(|each| each.to.iter().copied()).collect();
-        goals.cold_sort();
+        goals.sort();
         goals.dedup();
         for node in goals.into_iter().filter(is_down) {
             self.away_since.entry(node).or_insert(now);

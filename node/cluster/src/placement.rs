@@ -35,7 +35,6 @@ pub use replicas::place_replicas;
 pub(crate) use replicas::{Around, place_holders, place_replicas_around, replica_shares, targets, zone_cap};
 
 use crate::ring::Ring;
-use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,7 +118,7 @@ pub fn quotas(partitions: u16, nodes: &[Candidate], held: &BTreeMap<NodeId, u16>
     let total: u64 = nodes.values().map(|node| u64::from(node.weight)).sum();
     let exact = |node: &Candidate| u64::from(partitions) * u64::from(node.weight);
     let mut quotas: BTreeMap<NodeId, u16> =
-        nodes.values().map(|node| (node.id, (exact(node) / total) as u16)).cold_collect();
+        nodes.values().map(|node| (node.id, (exact(node) / total) as u16)).collect();
     let mut left = u64::from(partitions) - quotas.values().map(|quota| u64::from(*quota)).sum::<u64>();
 
     // Each zone's deficit against its exact share, in units of `1 / total` partitions.
@@ -177,7 +176,7 @@ pub(crate) fn held(primary: &[Option<NodeId>]) -> BTreeMap<NodeId, u16> {
 pub(crate) fn settle(primary: &mut [Option<NodeId>], nodes: &[Candidate], quotas: &BTreeMap<NodeId, u16>) {
     let now = held(primary);
     let mut held: BTreeMap<NodeId, u16> =
-        quotas.keys().map(|node| (*node, now.get(node).copied().unwrap_or_default())).cold_collect();
+        quotas.keys().map(|node| (*node, now.get(node).copied().unwrap_or_default())).collect();
 
     // Visit nodes in partition order, so that each can release partitions next to those that its neighbour released.
     let mut met = BTreeSet::new();
@@ -191,7 +190,7 @@ pub(crate) fn settle(primary: &mut [Option<NodeId>], nodes: &[Candidate], quotas
     }
 
     let mut capacity: BTreeMap<NodeId, usize> =
-        quotas.iter().map(|(node, quota)| (*node, usize::from(quota - held[node]))).cold_collect();
+        quotas.iter().map(|(node, quota)| (*node, usize::from(quota - held[node]))).collect();
     let has_capacity = |node: &&&Candidate| capacity.get(&node.id).is_some_and(|capacity| *capacity > 0);
     let ring = Ring::new(distinct(nodes).values().filter(has_capacity).map(|node| (node.id, node.weight)));
     fill(primary, &ring, &mut capacity);
@@ -209,7 +208,7 @@ pub fn moves(today: &[Assignment], next: &[Assignment]) -> Vec<Reassignment> {
 
 /// Returns the nodes with a non-zero weight by ID, so that the caller's ordering cannot affect the result.
 fn distinct(nodes: &[Candidate]) -> BTreeMap<NodeId, &Candidate> {
-    nodes.iter().filter(|node| node.weight > 0).map(|node| (node.id, node)).cold_collect()
+    nodes.iter().filter(|node| node.weight > 0).map(|node| (node.id, node)).collect()
 }
 
 /// A half-open range of adjacent partitions.
@@ -233,7 +232,7 @@ fn release(primary: &mut [Option<NodeId>], node: NodeId, mut surplus: usize, is_
         beside.and_then(|at| primary.get(at)).is_some_and(|owner| owner.as_ref().is_none_or(&is_taker))
     };
     let mut runs = runs_where(primary, Some(node));
-    runs.cold_sort_by_key(|(start, end)| {
+    runs.sort_by_key(|(start, end)| {
         let joined = [start.checked_sub(1), Some(*end)].into_iter().filter(|beside| joins(primary, *beside)).count();
         (end - start, std::cmp::Reverse(joined), *start)
     });

@@ -38,7 +38,6 @@ pub use situation::node_named;
 
 use crate::metadata::Metadata;
 use dcache_protocol::operation::{Balance, OperationKind, Plan, PlanRequest, PlannedMove};
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{Epoch, NodeId, PartitionId, Share};
 use situation::Situation;
 use std::borrow::Cow;
@@ -298,7 +297,7 @@ fn id_of(plan: &Plan) -> String {
     let mut hash = Fnv(0xcbf2_9ce4_8422_2325);
     let Plan { cluster, epoch, kind, nodes, by, moves, to, .. } = plan;
     let mut moves: Vec<_> = moves.iter().map(|each| (each.partition, &each.from, &each.to)).collect();
-    moves.cold_sort();
+    moves.sort();
     // Writing to the hasher cannot fail.
     let _ = write!(hash, "{:?}", (cluster, epoch, kind, nodes, by, moves, to));
     format!("{:08x}", (hash.0 >> 32) as u32 ^ hash.0 as u32)

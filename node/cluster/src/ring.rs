@@ -14,7 +14,6 @@
 //! The ring alone leaves the load uneven, about 10% above the mean with 100 points per node. [`crate::placement`] takes
 //! its candidates from the ring and limits each node to its quota.
 
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NodeId, PartitionId, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +36,7 @@ impl Ring {
     /// gets at least one.
     pub fn new(nodes: impl IntoIterator<Item = (NodeId, u32)>) -> Ring {
         let weights: BTreeMap<NodeId, u64> =
-            nodes.into_iter().map(|(node, weight)| (node, u64::from(weight))).cold_collect();
+            nodes.into_iter().map(|(node, weight)| (node, u64::from(weight))).collect();
         let wanted = weights.values().sum::<u64>() * u64::from(POINTS_AT_DEFAULT_WEIGHT) / 100;
         let points_at = |weight: u64| weight * u64::from(POINTS_AT_DEFAULT_WEIGHT) / 100;
         let shrunk = |points: u64| (points * POINTS_MAX / wanted.max(POINTS_MAX)).max(1);

@@ -14,7 +14,6 @@ pub mod schedule;
 use crate::metadata::{Metadata, OperationStep};
 use dcache_protocol::operation::{Operation, OperationState};
 use dcache_protocol::snapshot::{FORMAT, Manifest, Snapshot, SnapshotFile};
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NodeId, NodeState, PartitionId};
 use std::time::Duration;
 
@@ -75,7 +74,7 @@ pub fn manifest(metadata: &Metadata, operation: &Operation, snapshot: &Snapshot,
             .libraries
             .iter()
             .map(|(name, library)| (name.clone(), library.code.to_string()))
-            .cold_collect(),
+            .collect(),
         files,
     }
 }

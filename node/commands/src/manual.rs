@@ -3,7 +3,6 @@
 //! Differences from Redis are in [`super::differences`]. The CLI does the page layout.
 
 use super::{Arg, COMMANDS, Command, Gather, Routing};
-use dcache_protocol::sort::ColdSort;
 
 /// The command groups, as pairs of the `COMMAND DOCS` group name and a heading.
 pub const GROUPS: &[(&str, &str)] = &[
@@ -30,7 +29,7 @@ pub const GROUPS: &[(&str, &str)] = &[
 pub fn in_group(group: &str) -> Vec<&'static Command> {
     let is_shown = |command: &&Command| command.docs.group == group && !(command.is_container && command.arity < -1);
     let mut commands: Vec<&Command> = COMMANDS.iter().filter(is_shown).collect();
-    commands.cold_sort_by_key(|command| command.name);
+    commands.sort_by_key(|command| command.name);
     commands
 }
 

@@ -1,7 +1,7 @@
 //! The I/O around `dcache-core`: client connections, links to other nodes, TLS, files and threads.
 //!
 //! All code that runs for a client request and does I/O is in this crate, which is fully optimised in release builds.
-//! The control plane (`dcache-node`) starts it and shares [`state::Shared`] with it. A module imports only from the
+//! The control plane (`dcache-server`) starts it and shares [`state::Shared`] with it. A module imports only from the
 //! modules below it:
 //!
 //! ```text

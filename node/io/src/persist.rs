@@ -58,7 +58,6 @@ use dcache_cluster::metadata::{Command, Metadata};
 use dcache_core::Node;
 use dcache_protocol::control::DiskStats;
 use dcache_protocol::level::SAFE_DEFAULTS;
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{LEVEL, NodeId, PartitionId};
 use dcache_replication::FoundFile;
 use dir::StoreDir;
@@ -279,7 +278,7 @@ impl Store {
                 };
                 (file.partition, file)
             })
-            .cold_collect();
+            .collect();
 
         for (last, entry) in last.iter().flat_map(Last::entries) {
             let LastPartition { partition, generation, term, seq, is_empty } = *entry;

@@ -27,7 +27,6 @@ use crate::telemetry::audit::Audit;
 use admin_token::AdminToken;
 use api_queue::ApiRequests;
 use dcache_core::ListenerKind;
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::tls::TlsMode;
 use dcache_protocol::{Addresses, FailureTimeout, NodeId};
 use parking_lot::RwLock;
@@ -213,12 +212,12 @@ impl AddressBook {
     pub fn met(&self) -> BTreeMap<NodeId, Addresses> {
         let entries = self.entries.read();
         let met = entries.iter().filter(|(_, entry)| entry.is_first_hand);
-        met.filter_map(|(node, entry)| Some((*node, entry.reported.clone()?))).cold_collect()
+        met.filter_map(|(node, entry)| Some((*node, entry.reported.clone()?))).collect()
     }
 
     /// Updates the committed addresses of the other cluster members, and forgets nodes that have left.
     pub fn follow<'a>(&self, others: impl Iterator<Item = (NodeId, &'a Addresses)>) {
-        let others: BTreeMap<NodeId, &Addresses> = others.cold_collect();
+        let others: BTreeMap<NodeId, &Addresses> = others.collect();
         let mut entries = self.entries.write();
         entries.retain(|node, entry| entry.committed.is_none() || others.contains_key(node));
         for (node, addresses) in others {
@@ -260,7 +259,7 @@ impl AddressBook {
     /// Returns the preferred addresses of all known nodes.
     pub fn all(&self) -> BTreeMap<NodeId, Addresses> {
         let entries = self.entries.read();
-        entries.iter().filter_map(|(node, entry)| Some((*node, entry.first()?.clone()))).cold_collect()
+        entries.iter().filter_map(|(node, entry)| Some((*node, entry.first()?.clone()))).collect()
     }
 }
 

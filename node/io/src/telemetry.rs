@@ -1,7 +1,7 @@
 //! Logging to stderr or a file: text on a terminal and JSON lines otherwise.
 //!
 //! `DCACHE_LOG` sets the filter, for example `info` or `dcache_node=debug`. Metrics are in `http/metrics.rs` of
-//! `dcache-node`.
+//! `dcache-server`.
 //!
 //! A dedicated thread writes the log, so logging never blocks the caller. If a line cannot be written, because the disk
 //! is full or the reader has exited or stalled, the line is dropped and the node is unaffected.

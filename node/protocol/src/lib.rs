@@ -39,7 +39,6 @@ pub mod settings;
 pub mod size;
 pub mod slot;
 pub mod snapshot;
-pub mod sort;
 pub mod source;
 pub mod tag_rule;
 pub mod text;

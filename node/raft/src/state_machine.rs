@@ -9,7 +9,6 @@ use super::disk::{self, Disk};
 use super::wal::{StoreError, crc32};
 use super::{Applied, LogId, LogMembership, RaftEntry, RaftId, RaftNode, Stamped, StorageError, TypeConfig};
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::sort::ColdSort;
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError};
 use parking_lot::Mutex;
@@ -153,7 +152,7 @@ impl Snapshots {
             digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit())
         };
         let mut names: Vec<String> = disk.names()?.into_iter().filter(is_snapshot).collect();
-        names.cold_sort();
+        names.sort();
         Ok(names)
     }
 

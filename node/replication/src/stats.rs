@@ -7,7 +7,6 @@ use dcache_cluster::replication::{Replica, SyncState};
 use dcache_engine::Engine;
 use dcache_protocol::control::{LinkLag, ReplicaLag, ReplicationStats};
 use dcache_protocol::operation::MoveProgress;
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeId, PartitionId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -122,7 +121,7 @@ impl Replicator<'_> {
                 }
             }
         }
-        behind.cold_sort_by_key(|other| (other.in_sync, Reverse(other.lag_ms), Reverse(other.entries)));
+        behind.sort_by_key(|other| (other.in_sync, Reverse(other.lag_ms), Reverse(other.entries)));
         behind.truncate(ReplicaLag::MAX);
         stats.behind = behind;
         stats.links = links.into_values().collect();

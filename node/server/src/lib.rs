@@ -24,9 +24,7 @@ mod stopped;
 
 use dcache_base::error::ConfigError;
 
-/// The command table, from which the CLI generates documentation.
 pub use dcache_cluster::disk_recovery::RECOVERY_DELAY;
-pub use dcache_commands as commands;
 
 pub use config::{CheckReport, Config, StartOptions, TlsOptions, check};
 pub use dcache_node_io::persist::{KeySource, snapshot};

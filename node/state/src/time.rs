@@ -21,7 +21,6 @@
 use dcache_keyspace::UnixTime;
 use dcache_protocol::NodeId;
 use dcache_protocol::clock::ClockReading;
-use dcache_protocol::sort::ColdSort;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -147,7 +146,7 @@ impl Time {
         clocks.others.retain(|_, (_, at)| is_recent(*at));
         let own = clocks.wall_ms - self.offset_ms.load(Relaxed);
         let mut all: Vec<i64> = clocks.others.values().map(|(ahead, _)| *ahead).chain([own]).collect();
-        all.cold_sort();
+        all.sort();
         let now_ahead = self.unix.ahead_ms();
         // With an even number of clocks, pick the middle value that causes the smaller change, because two clocks
         // cannot show which of them is wrong.

@@ -31,7 +31,6 @@ use dcache_engine::NamespaceId;
 use dcache_keyspace::Slots;
 use dcache_keyspace::namespaces::Namespaces;
 use dcache_protocol::namespace::{DATABASES, PINNED, Pins, Relocated};
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{
     Epoch, Incarnation, NamespaceSpec, NodeId, NodeRecord, NodeState, PartitionId, SLOTS, Slot, SlotRange, slot_in,
 };
@@ -174,7 +173,7 @@ impl View {
         let before = before.filter(|before| before.is_of(&metadata, member));
         let mut nodes = nodes_of(&metadata);
         let index_of: BTreeMap<NodeId, u16> =
-            nodes.iter().zip(0u16..).map(|(node, index)| (node.id, index)).cold_collect();
+            nodes.iter().zip(0u16..).map(|(node, index)| (node.id, index)).collect();
         let owner = |partition: &Configuration| {
             let Some(index) = partition.holder().and_then(|id| index_of.get(&id)).copied() else { return NO_OWNER };
             // If the primary is an earlier incarnation of this node, its data is lost and this process must not serve
@@ -252,7 +251,7 @@ impl View {
             .iter()
             .filter(|(_, since)| is_late(**since, now))
             .map(|(&id, &at)| (id, at))
-            .cold_collect();
+            .collect();
         let was_mine = |index: usize| before.owners[index] == before.my_index && before.my_index != NO_OWNER;
         let is_mine = |index: usize| self.owners[index] == self.my_index;
         let lost = (0..self.owners.len()).filter(|&index| was_mine(index) && !is_mine(index));

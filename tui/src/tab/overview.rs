@@ -13,7 +13,6 @@ use crate::widget::chart::{self, Metric, Series};
 use crate::widget::wrap::wrap;
 use dcache_protocol::control::{ClusterStatus, Latency, Severity};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::source::{SourceState, SourceStatus};
 use dcache_protocol::text::counted;
 use ratatui::Frame;
@@ -64,7 +63,7 @@ pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect
 /// Returns a line with the state and lag of each source, worst first, and at most [`SOURCE_ROWS_MAX`] lines.
 fn source_lines(app: &App, status: &ClusterStatus) -> Vec<Line<'static>> {
     let mut sources: Vec<&SourceStatus> = status.sources.iter().filter(|_| app.is_current()).collect();
-    sources.cold_sort_by_key(|source| std::cmp::Reverse((source.state, source.lag_ms.unwrap_or(0) / 1000)));
+    sources.sort_by_key(|source| std::cmp::Reverse((source.state, source.lag_ms.unwrap_or(0) / 1000)));
 
     let line = |source: &&SourceStatus| {
         let meaning = if source.state == SourceState::Streaming { Meaning::Good } else { Meaning::Warning };

@@ -11,7 +11,6 @@ use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::glob::{self, Case};
 use dcache_protocol::settings::{Setting, SettingValues, Settings, SettingsRequest, SettingsRevision, rolled_back};
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::time::rfc3339_seconds;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -58,7 +57,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
         }
         Verb::Set(args) => change(app, &control, typed(&args)?, None, args.trial).await,
         Verb::Unset(args) => {
-            let values = args.names.iter().map(|name| (name.clone(), None)).cold_collect();
+            let values = args.names.iter().map(|name| (name.clone(), None)).collect();
             change(app, &control, values, None, args.trial).await
         }
         Verb::Edit => edit_all(app, &control).await,
@@ -264,7 +263,7 @@ async fn change(
 /// Returns one line for each setting whose value differs between `before` and `after`.
 fn differences(before: &Settings, after: &Settings) -> Vec<String> {
     let known: BTreeMap<&str, &str> =
-        before.items.iter().map(|item| (item.name.as_str(), item.value.as_str())).cold_collect();
+        before.items.iter().map(|item| (item.name.as_str(), item.value.as_str())).collect();
     let was = |item: &Setting| known.get(item.name.as_str()).copied().unwrap_or_default().to_owned();
     let changed = after.items.iter().filter(|item| was(item) != item.value);
     changed
@@ -334,7 +333,7 @@ async fn edit_all(app: &App, control: &Control) -> Result<Exit> {
     let result = async {
         let read: BTreeMap<String, EditedValue> = dcache_base::yaml::load_yaml(edited.path())?;
         let known = before.items.iter().map(|setting| (setting.name.clone(), None));
-        let mut values: SettingValues = known.cold_collect();
+        let mut values: SettingValues = known.collect();
         values.extend(read.into_iter().map(|(name, value)| (name, Some(value.0))));
 
         // Skip unchanged settings, so that those left at their defaults do not become explicitly set.

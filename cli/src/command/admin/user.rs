@@ -19,7 +19,6 @@ use dcache_app::{App, is_describing};
 use dcache_client::{Control, Login};
 use dcache_protocol::control::{UserChange, UserRefusal, UserStatus};
 use dcache_protocol::encoding::to_hex;
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::text::counted;
 use dcache_protocol::time::rfc3339;
 use dcache_protocol::user::{DEFAULT_USER, User, any_command, hash_password, joined_rules};
@@ -199,7 +198,7 @@ async fn set(app: &App, control: &Control, args: &UserSet) -> Result<Exit> {
         app.confirm(&format!("{verb} user {name}: {with_role}{}?", after.shown()), Danger::Moderate, &target)?;
     }
 
-    let roles = role.map(|role| (name.clone(), role)).into_iter().cold_collect();
+    let roles = role.map(|role| (name.clone(), role)).into_iter().collect();
     let change = UserChange { roles, ..of_one(name, args.rules.clone()) };
     let changed = control.change_users(&change).await?;
     let Some(user) = changed.first() else {

@@ -10,7 +10,7 @@ use dcache_app::gateway::{GatewayClient, checked};
 use dcache_app::output::{clean, show_bytes};
 use dcache_app::{App, is_describing};
 use dcache_client::{Error as ClientError, Value};
-use dcache_node::commands::{Command, Flags, lookup, lookup_subcommand};
+use dcache_commands::{Command, Flags, lookup, lookup_subcommand};
 use dcache_protocol::control::Envelope;
 use serde::Serialize;
 use std::os::unix::ffi::OsStrExt;
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn no_writing_command_skips_confirmation() {
-        for command in dcache_node::commands::COMMANDS.iter() {
+        for command in dcache_commands::COMMANDS.iter() {
             let is_change =
                 ["config|set", "acl|setuser", "client|kill", "publish", "invalidate"].contains(&command.name);
             assert!(!(changes_nothing(command) && (command.may_write() || is_change)), "{}", command.name);

@@ -5,11 +5,10 @@ use dcache_app::exit::Exit;
 use dcache_app::output::{Column, Style, Table, clean, paint, quoted};
 use dcache_app::{App, is_describing};
 use dcache_client::Value;
-use dcache_node::commands::{self, differences};
+use dcache_commands::{self as commands, differences};
 use dcache_node::config::redis::{RedisConfig, Verdict, changed_setting, classify, node_memory_for};
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::size::format_size;
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NamespaceSpec, Persist};
 use dcache_transfer::args::Import;
 use dcache_transfer::import::SourceServer;
@@ -90,7 +89,7 @@ impl Report {
             .lines()
             .filter_map(|line| line.split_once(':'))
             .map(|(name, value)| (name.into(), value.into()))
-            .cold_collect();
+            .collect();
         let version = info.get("valkey_version").or(info.get("redis_version")).cloned().unwrap_or_default();
         let mut report = Report { version, ..Report::default() };
 
@@ -211,7 +210,7 @@ impl Report {
         self.configuration = vec![start, namespace];
 
         let settings: BTreeMap<_, _> =
-            redis.values.iter().filter_map(|(name, value)| changed_setting(name, value)).cold_collect();
+            redis.values.iter().filter_map(|(name, value)| changed_setting(name, value)).collect();
         let set = |(name, value)| format!("dcache config set {}", quoted(&format!("{name}={value}")));
         self.configuration.extend(settings.into_iter().map(set));
         self.configuration.extend(has_users.then(|| "dcache user import FILE  # the output of ACL LIST".into()));
@@ -245,7 +244,7 @@ fn text(value: &Value) -> String {
 }
 
 fn pairs(value: &Value) -> Fields {
-    value.as_slice().unwrap_or_default().chunks_exact(2).map(|pair| (text(&pair[0]), text(&pair[1]))).cold_collect()
+    value.as_slice().unwrap_or_default().chunks_exact(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect()
 }
 
 /// Returns a number from a list such as `calls=3,usec=9`.

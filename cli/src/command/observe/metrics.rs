@@ -9,7 +9,6 @@ use dcache_app::error::Result;
 use dcache_app::exit::Exit;
 use dcache_app::output::{Column, Table};
 use dcache_app::{App, is_describing};
-use dcache_protocol::sort::ColdCollect;
 use std::collections::BTreeMap;
 
 const ALERTS: &str = include_str!("metrics/alerts.yaml");
@@ -37,8 +36,8 @@ pub async fn run(app: &App, verb: MetricsVerb) -> Result<Exit> {
 /// Parses Prometheus text output into a map from metric name to type and help text.
 fn read(text: &str) -> BTreeMap<&str, (&str, &str)> {
     let after = |line: &'static str| text.lines().filter_map(move |text| text.strip_prefix(line)?.split_once(' '));
-    let help: BTreeMap<&str, &str> = after("# HELP ").cold_collect();
-    after("# TYPE ").map(|(name, kind)| (name, (kind, help.get(name).copied().unwrap_or_default()))).cold_collect()
+    let help: BTreeMap<&str, &str> = after("# HELP ").collect();
+    after("# TYPE ").map(|(name, kind)| (name, (kind, help.get(name).copied().unwrap_or_default()))).collect()
 }
 
 fn list(app: &App, text: &str) -> Result<()> {

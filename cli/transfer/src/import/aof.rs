@@ -22,7 +22,7 @@ use super::source::{READ_BYTES, gzip, read_rdb, unreadable};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::show_bytes;
-use dcache_node::commands::Renames;
+use dcache_commands::Renames;
 use dcache_node::snapshot::LoadedSnapshot;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::value::owned_args;

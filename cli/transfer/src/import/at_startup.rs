@@ -10,7 +10,7 @@ use dcache_app::App;
 use dcache_app::error::{CliError, Result};
 use dcache_app::gateway::GatewayClient;
 use dcache_node::ImportRequest;
-use dcache_node::commands::Renames;
+use dcache_commands::Renames;
 use dcache_node::config::redis::RedisConfig;
 use dcache_protocol::text::counted;
 use std::pin::Pin;

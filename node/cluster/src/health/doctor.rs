@@ -8,7 +8,6 @@ use dcache_protocol::control::{
 };
 use dcache_protocol::misses::{Misses, NamespaceMisses};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::text::counted;
 use dcache_protocol::usage::{LargestKeys, Usage};
 use std::collections::BTreeMap;
@@ -138,7 +137,7 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
             .map(|nodes| finding("SEC-01", None, nodes, "require clients to authenticate: dcache help security")),
     );
 
-    findings.cold_sort_by_key(|finding| std::cmp::Reverse(finding.level));
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
     findings
 }
 
@@ -210,7 +209,7 @@ fn slow(nodes: &[NodeStatus], node: &NodeStatus, report: &NodeReport) -> Option<
     let p99 = |report: &NodeReport| (report.latency.count > 0).then_some(report.latency.p99_us);
     let others = nodes.iter().filter(|other| other.id != node.id).filter_map(|other| p99(other.report.as_ref()?));
     let mut others: Vec<f64> = others.collect();
-    others.cold_sort_by(f64::total_cmp);
+    others.sort_by(f64::total_cmp);
 
     // With only two nodes, neither can be identified as the outlier.
     let median = *others.get(others.len() / 2).filter(|_| others.len() >= 2)?;

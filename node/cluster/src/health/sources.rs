@@ -4,7 +4,6 @@ use crate::metadata::Metadata;
 use dcache_protocol::checks::finding;
 use dcache_protocol::control::{Finding, NodeStatus};
 use dcache_protocol::size::format_duration_ms;
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::source::{
     HEARTBEAT_TIMEOUT_MS, Heartbeat, ReceivedHeartbeat, SourceRecord, SourceState, SourceStatus,
 };
@@ -23,7 +22,7 @@ pub fn statuses(metadata: &Metadata, nodes: &[NodeStatus]) -> Vec<SourceStatus> 
 
 fn status_of(name: &str, record: &SourceRecord, mut received: Vec<&ReceivedHeartbeat>) -> SourceStatus {
     // A follower that has switched to another node has left an older heartbeat behind.
-    received.cold_sort_by_key(|it| (it.heartbeat.follower.clone(), it.age_ms));
+    received.sort_by_key(|it| (it.heartbeat.follower.clone(), it.age_ms));
     received.dedup_by(|one, other| one.heartbeat.follower == other.heartbeat.follower);
 
     let is_running =
@@ -34,7 +33,7 @@ fn status_of(name: &str, record: &SourceRecord, mut received: Vec<&ReceivedHeart
     };
 
     let mut running: Vec<&Heartbeat> = received.iter().filter(|it| is_running(it)).map(|it| &it.heartbeat).collect();
-    running.cold_sort_by_key(|heartbeat| heartbeat.state);
+    running.sort_by_key(|heartbeat| heartbeat.state);
     let first = running.first().copied().cloned().unwrap_or_default();
 
     // The last heartbeat of a follower that has died must not hide the lag of its successor.

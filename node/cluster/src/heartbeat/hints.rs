@@ -7,7 +7,6 @@
 //! During an election a voter responds to every node, so the cost of a response must not grow with the cluster.
 
 use crate::ring::hash;
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{Addresses, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,13 +45,13 @@ impl AddressHints {
 
         let find = |node: &NodeId| self.cached.get(self.cached.binary_search_by_key(node, |(id, _)| *id).ok()?);
         if let Some(leader) = leader {
-            return find(&leader).cloned().into_iter().cold_collect();
+            return find(&leader).cloned().into_iter().collect();
         }
 
         // Senders take turns, so a plain rotation could give one of them the same sample every time.
         self.responses += 1;
         let (front, back) = self.cached.split_at(hash(self.responses, 0) as usize % self.cached.len().max(1));
-        back.iter().chain(front).take(SAMPLE_SIZE).chain(voters.iter().filter_map(find)).cloned().cold_collect()
+        back.iter().chain(front).take(SAMPLE_SIZE).chain(voters.iter().filter_map(find)).cloned().collect()
     }
 }
 

@@ -11,7 +11,6 @@ use dcache_protocol::operation::{
     Move, MoveState, Note, Operation, OperationId, OperationKind, OperationState, Pace, Totals, Upgrade,
 };
 use dcache_protocol::snapshot::{Snapshot, SnapshotFile};
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::text::counted;
 use dcache_protocol::{Epoch, Incarnation, NodeId, NodeState, PartitionId, Share};
 use serde::{Deserialize, Serialize};
@@ -190,7 +189,7 @@ impl Metadata {
     }
 
     fn processes_of(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, Incarnation> {
-        nodes.iter().filter_map(|node| Some((*node, self.nodes.get(node)?.incarnation))).cold_collect()
+        nodes.iter().filter_map(|node| Some((*node, self.nodes.get(node)?.incarnation))).collect()
     }
 
     pub(super) fn step_operation(

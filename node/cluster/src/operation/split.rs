@@ -6,7 +6,6 @@
 use crate::metadata::{Metadata, OperationStep, PendingSplit};
 use dcache_protocol::Epoch;
 use dcache_protocol::operation::{Operation, OperationState};
-use dcache_protocol::sort::ColdSort;
 use std::time::Duration;
 
 /// Timeout of the first attempt, at the default failure timeout.
@@ -62,7 +61,7 @@ impl SplitAttempts {
 
         let late = metadata.nodes.values().filter(|node| !pending.ready.contains(&node.id));
         let mut names: Vec<&str> = late.map(|node| node.name.as_str()).collect();
-        names.cold_sort();
+        names.sort();
 
         let why = format!("{} did not pause for the split in time; retrying", names.join(", "));
         Some(OperationStep::Held(Some(why)))

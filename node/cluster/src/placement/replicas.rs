@@ -18,7 +18,6 @@
 
 use super::{Assignment, Candidate, distinct};
 use dcache_protocol::NodeId;
-use dcache_protocol::sort::{ColdCollect, ColdSort};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Returns `table` with replicas added, so that each partition has `replicas` holders including its primary, if there
@@ -83,7 +82,7 @@ pub(crate) fn replica_shares(
     }
 
     let shares = ground.shares(&floors);
-    ground.nodes.into_iter().zip(shares).cold_collect()
+    ground.nodes.into_iter().zip(shares).collect()
 }
 
 /// Chooses the holders of each partition without deciding which is the primary. Each node gets its share, with as few
@@ -188,7 +187,7 @@ fn shares(total: u64, wanted: &[Quota]) -> Vec<u64> {
                 order.push((wanted[index].held > floor, remainder, index));
             }
 
-            order.cold_sort_by_key(|(holds_more, remainder, index)| {
+            order.sort_by_key(|(holds_more, remainder, index)| {
                 (!holds_more, std::cmp::Reverse(*remainder), *index)
             });
             let rounded_up =
@@ -290,7 +289,7 @@ impl Ground {
         let by_id = distinct(nodes);
         let ids: Vec<NodeId> = by_id.keys().copied().collect();
         let mut names: Vec<String> = by_id.values().map(|node| node.zone.clone()).collect();
-        names.cold_sort();
+        names.sort();
         names.dedup();
         let zone_of: Vec<usize> = by_id.values().map(|node| names.partition_point(|name| *name < node.zone)).collect();
 
@@ -300,7 +299,7 @@ impl Ground {
         let zone_cap = (bounded.div_ceil(names.len().max(1))..=bounded).find(fits).unwrap_or(bounded);
 
         let mut ground = Ground {
-            number_of: ids.iter().enumerate().map(|(number, id)| (*id, number)).cold_collect(),
+            number_of: ids.iter().enumerate().map(|(number, id)| (*id, number)).collect(),
             weights: by_id.values().map(|node| u64::from(node.weight)).collect(),
             held: vec![0; ids.len()],
             nodes: ids,
@@ -623,7 +622,7 @@ impl Flow {
             let mut backups = self.backups[partition].clone();
             let place =
                 |node: &usize| self.today[partition].iter().position(|other| other == node).unwrap_or(usize::MAX);
-            backups.cold_sort_by_key(|node| (place(node), *node));
+            backups.sort_by_key(|node| (place(node), *node));
             backups.into_iter().map(|node| self.nodes[node]).collect()
         };
         let whole = |(partition, assignment): (usize, &Assignment)| Assignment {

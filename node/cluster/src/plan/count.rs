@@ -11,7 +11,6 @@ use super::situation::Situation;
 use crate::placement::{
     Assignment, Candidate, held, place_holders, place_replicas_around, quotas, replica_shares, settle,
 };
-use dcache_protocol::sort::{ColdCollect, ColdSort};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of times that placement is repeated when the shares cannot be met.
@@ -117,7 +116,7 @@ pub(super) fn holders(
     }
     others.extend(situation.down.get(&number).into_iter().flatten());
     let place = |node: &NodeId| situation.today[number].iter().position(|other| other == node).unwrap_or(usize::MAX);
-    others.cold_sort_by_key(place);
+    others.sort_by_key(place);
     primary.into_iter().chain(others).collect()
 }
 
@@ -149,7 +148,7 @@ fn primaries(situation: &Situation, today: &[Assignment]) -> Primaries {
         .map(|number| if situation.is_fixed(number) { placeholder } else { today_of(number) })
         .collect();
     let free: BTreeMap<NodeId, u16> =
-        quotas.iter().map(|(node, quota)| (*node, quota - fixed.get(node).copied().unwrap_or_default())).cold_collect();
+        quotas.iter().map(|(node, quota)| (*node, quota - fixed.get(node).copied().unwrap_or_default())).collect();
     settle(&mut placed, &situation.nodes, &free);
     let shares = replica_shares(&situation.nodes, situation.replicas, today, &situation.around, &quotas);
     roles::exchange(situation, &shares, &mut placed);
@@ -189,7 +188,7 @@ fn quotas_around(
 /// none. Returns whether any were added.
 fn complete(situation: &Situation, after: &mut [Vec<NodeId>]) -> bool {
     let mut is_short = false;
-    let mut count: BTreeMap<NodeId, usize> = situation.nodes.iter().map(|node| (node.id, 0)).cold_collect();
+    let mut count: BTreeMap<NodeId, usize> = situation.nodes.iter().map(|node| (node.id, 0)).collect();
     for node in after.iter().flatten() {
         count.entry(*node).and_modify(|count| *count += 1);
     }

@@ -6,7 +6,6 @@
 //! deciding to move them.
 
 use super::{Load, NodeId, OperationKind};
-use dcache_protocol::sort::ColdSort;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
@@ -101,7 +100,7 @@ fn interleaved(changed: &[usize], before: &[Vec<NodeId>], after: &[Vec<NodeId>])
     // Compare the stride midpoints as fractions. The sort is stable, so ties keep the order of their pairs.
     let middle =
         |a: &Due, b: &Due| -> Ordering { ((2 * a.stride + 1) * b.strides).cmp(&((2 * b.stride + 1) * a.strides)) };
-    due.cold_sort_by(middle);
+    due.sort_by(middle);
     due.into_iter().map(|due| due.partition).collect()
 }
 

@@ -28,7 +28,6 @@
 use super::NodeId;
 use super::situation::Situation;
 use crate::placement::zone_cap;
-use dcache_protocol::sort::{ColdCollect, ColdSort};
 use std::collections::BTreeMap;
 
 /// Cost of copying one partition to a new holder. It exceeds the cost of all primary changes combined.
@@ -37,7 +36,7 @@ const REPLICA_COST: i64 = 1 << 20;
 /// Exchanges primaries to minimise transfers. A node's deficit is its entry in `shares` minus the number of partitions
 /// that it holds now.
 pub(super) fn exchange(situation: &Situation, shares: &BTreeMap<NodeId, u64>, primary: &mut [Option<NodeId>]) {
-    let mut lacks: BTreeMap<NodeId, i64> = shares.iter().map(|(node, share)| (*node, *share as i64)).cold_collect();
+    let mut lacks: BTreeMap<NodeId, i64> = shares.iter().map(|(node, share)| (*node, *share as i64)).collect();
     for node in situation.today.iter().flatten() {
         lacks.entry(*node).and_modify(|lacks| *lacks -= 1);
     }
@@ -51,7 +50,7 @@ pub(super) fn exchange(situation: &Situation, shares: &BTreeMap<NodeId, u64>, pr
 /// Reassigns primaries so that each is one of its partition's `holders`, with as few changes as possible. Returns
 /// `false` if that is impossible.
 pub(super) fn confine(situation: &Situation, holders: &[Vec<NodeId>], primary: &mut [Option<NodeId>]) -> bool {
-    let lacks = situation.nodes.iter().map(|node| (node.id, 0)).cold_collect();
+    let lacks = situation.nodes.iter().map(|node| (node.id, 0)).collect();
     Graph::new(situation, lacks, holders, vec![Vec::new(); holders.len()], primary).improve(primary);
     let is_held = |number: usize| primary[number].is_some_and(|node| holders[number].contains(&node));
     (0..holders.len()).all(|number| situation.is_fixed(number) || is_held(number))
@@ -263,7 +262,7 @@ impl Graph {
         }
 
         let mut touched: Vec<usize> = cycle.iter().map(|place| place / 2).collect();
-        touched.cold_sort();
+        touched.sort();
         touched.dedup();
         for node in touched {
             self.update_edges(node);
@@ -272,7 +271,7 @@ impl Graph {
 }
 
 fn zones(situation: &Situation) -> BTreeMap<NodeId, &str> {
-    situation.nodes.iter().map(|node| (node.id, node.zone.as_str())).cold_collect()
+    situation.nodes.iter().map(|node| (node.id, node.zone.as_str())).collect()
 }
 
 /// Returns the zones that have reached `cap` for `partition`. If the replica set is already complete, a new primary

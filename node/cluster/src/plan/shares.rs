@@ -4,7 +4,6 @@ use super::situation::Situation;
 use super::{Balance, Load, Metadata, NodeId};
 use dcache_protocol::operation::PlannedShare;
 use dcache_protocol::size::format_size;
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeRecord, NodeState, Share};
 use std::collections::BTreeMap;
 
@@ -14,7 +13,7 @@ const MEMORY_PERCENT: u64 = 90;
 /// Summarises each node that holds partitions before or after the plan, sorted by name.
 pub(super) fn of(metadata: &Metadata, load: &Load, before: &[Vec<NodeId>], after: &[Vec<NodeId>]) -> Vec<PlannedShare> {
     let mut nodes: Vec<&NodeRecord> = metadata.nodes.values().collect();
-    nodes.cold_sort_by_key(|node| &node.name);
+    nodes.sort_by_key(|node| &node.name);
     let tables = [before, after].map(|table| holdings(table, load));
 
     let share = |node: &&NodeRecord| {
@@ -130,7 +129,7 @@ pub(super) fn unreported_nodes(metadata: &Metadata, load: &Load, situation: &Sit
             is_candidate || situation.today.iter().any(|holders| holders.contains(&node.id))
         })
         .collect();
-    silent.cold_sort_by_key(|node| &node.name);
+    silent.sort_by_key(|node| &node.name);
 
     let warning = |node: &NodeRecord| {
         format!(

@@ -4,7 +4,6 @@
 
 use super::{Metadata, NodeId, OperationKind, PlanError, PlanRequest, Share};
 use crate::placement::{Around, Candidate};
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeRecord, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -164,7 +163,7 @@ fn named(metadata: &Metadata, request: &PlanRequest) -> Result<Vec<NodeId>, Plan
         OperationKind::Add if named.is_empty() => {
             let is_new = |node: &&NodeRecord| node.share == Share::Joined && node.state == NodeState::Up;
             let mut new: Vec<&NodeRecord> = metadata.nodes.values().filter(is_new).collect();
-            new.cold_sort_by_key(|node| &node.name);
+            new.sort_by_key(|node| &node.name);
             match new.is_empty() {
                 true => Err(PlanError::Nodes("no live node is waiting to be added".into())),
                 false => Ok(new.into_iter().map(|node| node.id).collect()),
@@ -179,7 +178,7 @@ pub fn node_named<'a>(metadata: &'a Metadata, name: &str) -> Result<&'a NodeReco
     let found = metadata.nodes.values().find(|node| node.name == name);
     found.ok_or_else(|| {
         let mut near: Vec<&str> = metadata.nodes.values().map(|node| node.name.as_str()).collect();
-        near.cold_sort_by_key(|other| (strsim::levenshtein(name, other), *other));
+        near.sort_by_key(|other| (strsim::levenshtein(name, other), *other));
         PlanError::NoSuchNode { name: name.into(), near: near.into_iter().take(3).map(String::from).collect() }
     })
 }

@@ -25,7 +25,6 @@ use super::count::holders;
 use super::situation::Situation;
 use super::{Balance, Load, NodeId};
 use crate::placement::{targets, zone_cap};
-use dcache_protocol::sort::{ColdCollect, ColdSort};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Tolerated deviation of a node from its target, in percent.
@@ -109,8 +108,8 @@ impl<'a> LoadTable<'a> {
     fn new(situation: &'a Situation, load: &'a Load, by: Balance) -> LoadTable<'a> {
         let nodes: Vec<NodeId> = situation.nodes.iter().map(|node| node.id).collect();
         LoadTable {
-            numbers: nodes.iter().enumerate().map(|(number, node)| (*node, number)).cold_collect(),
-            zones: situation.nodes.iter().map(|node| (node.id, node.zone.as_str())).cold_collect(),
+            numbers: nodes.iter().enumerate().map(|(number, node)| (*node, number)).collect(),
+            zones: situation.nodes.iter().map(|node| (node.id, node.zone.as_str())).collect(),
             zone_cap: zone_cap(&situation.nodes, situation.replicas),
             after: situation.today.clone(),
             held: vec![0; nodes.len()],
@@ -192,7 +191,7 @@ impl<'a> LoadTable<'a> {
         }
 
         let all = |partition: &usize| (self.load.of(*partition).ops, self.load.of(*partition).bytes);
-        missing.cold_sort_by_key(|partition| {
+        missing.sort_by_key(|partition| {
             let (ops, bytes) = all(partition);
             (std::cmp::Reverse(if self.by == Balance::Load { ops } else { bytes }), *partition)
         });
@@ -318,7 +317,7 @@ impl<'a> LoadTable<'a> {
             let is_giver = self.excess(worst) > 0;
             let mut others: Vec<usize> =
                 (0..self.nodes.len()).filter(|number| (self.excess(*number) > 0) != is_giver).collect();
-            others.cold_sort_by_key(|number| (std::cmp::Reverse(self.excess(*number).abs()), *number));
+            others.sort_by_key(|number| (std::cmp::Reverse(self.excess(*number).abs()), *number));
             let pair = |other: usize| if is_giver { (worst, other) } else { (other, worst) };
             let one = others.iter().find_map(|other| Some((pair(*other), self.one(pair(*other))?)));
             let step =
@@ -397,7 +396,7 @@ impl<'a> LoadTable<'a> {
             let node = self.nodes[number];
             let mut values: Vec<(i128, usize)> =
                 self.at[number].iter().map(|partition| (self.value(*partition, node), *partition)).collect();
-            values.cold_sort();
+            values.sort();
             values
         };
         let gives = values(giver);

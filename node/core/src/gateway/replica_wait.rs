@@ -25,7 +25,6 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::peer::{PeerCommand, RequestContext};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NodeId, PartitionId};
 use dcache_replication::Reached;
 use dcache_replication::reply_buffer::ReplyBuffer;
@@ -112,7 +111,7 @@ pub(crate) fn wait_for_logs(
 }
 
 fn unpolled(writes: &UnconfirmedWrites) -> BTreeMap<PartitionId, Reached> {
-    writes.iter().map(|number| (number, Reached::default())).cold_collect()
+    writes.iter().map(|number| (number, Reached::default())).collect()
 }
 
 impl AwaitedReplicas {

@@ -14,7 +14,6 @@ use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_notifications::receipt::Purpose;
 use dcache_notifications::tracking::{Mode, NO_TARGET, PREFIXES_MAX};
 use dcache_protocol::error::WireError;
-use dcache_protocol::sort::ColdSort;
 use dcache_state::clients::listener_kind::ListenerKind;
 use dcache_state::clients::memory::Charge;
 use dcache_state::clients::traced::TraceParent;
@@ -312,7 +311,7 @@ pub fn client_tracking(context: &mut CommandContext<'_>) -> Result<(), WireError
     let known = before.map(|before| before.prefixes.clone()).unwrap_or_default();
     check_prefixes(&requested.prefixes, &known)?;
     requested.prefixes.extend(known);
-    requested.prefixes.cold_sort();
+    requested.prefixes.sort();
     if requested.prefixes.len() > PREFIXES_MAX {
         return Err(other(format!("ERR a client can track at most {PREFIXES_MAX} prefixes")));
     }

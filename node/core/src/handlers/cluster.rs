@@ -16,7 +16,6 @@ use super::CommandContext;
 use dcache_keyspace::{help, number};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::Reply;
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{Epoch, NodeId, SLOTS, Slot, SlotRange, slot_of};
 use dcache_state::clients::listener_kind::ListenerKind;
 use dcache_state::view::{Owner, ViewNode};
@@ -29,7 +28,7 @@ const KEYS_MAX: usize = 1 << 20;
 fn encode_slots(nodes: &[ViewNode], reply: &mut Reply<'_>) {
     let mut ranges: Vec<(SlotRange, &ViewNode)> =
         nodes.iter().flat_map(|node| node.slots.iter().map(move |range| (*range, node))).collect();
-    ranges.cold_sort_by_key(|(range, _)| *range);
+    ranges.sort_by_key(|(range, _)| *range);
     reply.array(ranges.len());
     for (range, node) in ranges {
         reply.array(3);

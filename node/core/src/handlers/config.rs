@@ -23,7 +23,6 @@ use dcache_protocol::namespace::{DATABASES, NamespaceSpec};
 use dcache_protocol::resp::parse::{Args, Limits};
 use dcache_protocol::settings::SettingValues;
 use dcache_protocol::size::parse_size;
-use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::user::DEFAULT_USER;
 use dcache_state::sub_request::Broadcast;
 use dcache_state::sub_request::ReplyPolicy;
@@ -129,7 +128,7 @@ fn settings<'a>(context: &CommandContext<'a>) -> Vec<ConfigParameter<'a>> {
         }));
     }
 
-    settings.cold_sort_by_key(|setting| setting.name);
+    settings.sort_by_key(|setting| setting.name);
     settings
 }
 
@@ -445,7 +444,7 @@ pub fn config_resetstat(context: &mut CommandContext<'_>) -> Result<(), WireErro
         traffic: node.traffic(),
         connections: node.clients().total(),
         rejected: node.clients().rejected(),
-        commands: commands.filter(|(_, (totals, _))| totals.received() > 0).cold_collect(),
+        commands: commands.filter(|(_, (totals, _))| totals.received() > 0).collect(),
         errors: node.stats().errors(),
     };
     *node.info_base.lock() = base;

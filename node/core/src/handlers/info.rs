@@ -17,7 +17,6 @@ use dcache_commands::COMMANDS;
 use dcache_protocol::control::Traffic;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NamespaceSpec, NodeRecord, REDIS_VERSION, VERSION};
 use dcache_state::access::acl_log::DenialReason;
 use dcache_state::clients::listener_kind::ListenerKind;
@@ -413,7 +412,7 @@ fn mean_ttls(context: &CommandContext<'_>, databases: &[u16]) -> BTreeMap<u16, u
             break;
         }
     }
-    sums.into_iter().map(|(database, (sum, count))| (database, sum / count)).cold_collect()
+    sums.into_iter().map(|(database, (sum, count))| (database, sum / count)).collect()
 }
 
 fn keyspace_section(context: &CommandContext<'_>, lines: &mut InfoLines) {

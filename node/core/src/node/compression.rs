@@ -3,7 +3,6 @@
 use super::Node;
 use dcache_engine::NamespaceCounters;
 use dcache_protocol::compression::{Compress, CompressionForecast, CompressionStats, ratio};
-use dcache_protocol::sort::ColdSort;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,7 +39,7 @@ impl Node {
         let plain = view.namespaces().filter(|(_, spec)| spec.compress == Compress::Off);
         let mut plain: Vec<_> =
             plain.filter_map(|(id, spec)| Some((id, &spec.name, counters.get(usize::from(id.0))?))).collect();
-        plain.cold_sort_by_key(|(.., counters)| std::cmp::Reverse(counters.stored_bytes));
+        plain.sort_by_key(|(.., counters)| std::cmp::Reverse(counters.stored_bytes));
 
         let mut recent = self.forecasts.lock();
         let mut before = std::mem::take(&mut *recent);

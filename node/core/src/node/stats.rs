@@ -6,7 +6,6 @@ use dcache_commands as command;
 use dcache_protocol::Slot;
 use dcache_protocol::control::{CommandSummary, NamespaceStats, NodeReport, Traffic};
 use dcache_protocol::history::HistorySample;
-use dcache_protocol::sort::ColdSort;
 use dcache_state::clients;
 use dcache_state::monitoring::history::CounterTotals;
 use dcache_state::monitoring::jobs::Jobs;
@@ -144,7 +143,7 @@ impl Node {
                 latency: history.latencies(usize::from(command.id)).report(),
             })
             .collect();
-        stats.cold_sort_by(|a, b| b.calls.cmp(&a.calls).then_with(|| a.name.cmp(&b.name)));
+        stats.sort_by(|a, b| b.calls.cmp(&a.calls).then_with(|| a.name.cmp(&b.name)));
         stats
     }
 

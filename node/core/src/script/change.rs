@@ -25,7 +25,6 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
-use dcache_protocol::sort::ColdCollect;
 use dcache_rdb::payload;
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::access::AclStore;
@@ -267,7 +266,7 @@ impl LuaVm {
         let registered = self.load(code, LOAD_TIMEOUT);
         // Loading may have allocated a lot of memory.
         self.tidy();
-        let functions = registered?.into_iter().map(|(name, (function, _))| (name, function)).cold_collect();
+        let functions = registered?.into_iter().map(|(name, (function, _))| (name, function)).collect();
         Ok((name, Library { code: code.into(), functions }))
     }
 

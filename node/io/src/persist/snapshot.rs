@@ -30,7 +30,6 @@ use dcache_cluster::snapshot::{in_progress, manifest, missing, should_write_mani
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::operation::{Operation, OperationId, OperationState};
 use dcache_protocol::snapshot::{MANIFEST_FILE, Snapshot, SnapshotFile};
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NodeId, PartitionId};
 use dcache_replication::saving::Savable;
 use std::collections::BTreeMap;
@@ -170,7 +169,7 @@ impl Store {
         }
 
         let savable: BTreeMap<PartitionId, Savable> =
-            self.core.replicator().savable().into_iter().map(|of| (of.partition, of)).cold_collect();
+            self.core.replicator().savable().into_iter().map(|of| (of.partition, of)).collect();
         // Skip partitions that are not savable yet, because this node is only about to start serving them.
         for part in due.iter().filter_map(|number| savable.get(number)) {
             let file = match target.found(memory, part.partition) {

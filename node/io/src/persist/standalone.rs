@@ -13,7 +13,6 @@ use dcache_cluster::failover::{DiskRecovery, Member};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::control::{EventKind, Severity};
 use dcache_protocol::size::format_duration_ms;
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{Incarnation, PartitionId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -71,7 +70,7 @@ pub fn recover_standalone(store: &Store, metadata: &mut Metadata, before: Option
     let file = read.ok().flatten().and_then(|bytes| serde_json::from_slice::<UnservedFile>(&bytes).ok());
     let before = file.as_ref().map(|file| file.written_by).or(before);
     let served_by: BTreeMap<PartitionId, Incarnation> =
-        file.into_iter().flat_map(|file| file.partitions).cold_collect();
+        file.into_iter().flat_map(|file| file.partitions).collect();
 
     let member = store.core.config().member();
     let mut stored = store.stored();

@@ -13,7 +13,6 @@ use dcache_protocol::apply::{ApplyRequest, ApplyResult, ObjectKind};
 use dcache_protocol::encoding::to_hex;
 use dcache_protocol::namespace::{is_name, merge};
 use dcache_protocol::settings::Setting;
-use dcache_protocol::sort::ColdCollect;
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -84,7 +83,7 @@ fn change_set(
         users::plan(metadata, name, user, &mut set).map_err(|why| format!("user {name}: {why}"))?;
     }
 
-    let typed = request.settings.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).cold_collect();
+    let typed = request.settings.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
     let values = core.understood(&typed)?;
     for setting in settings {
         let Some(value) = values.get(&setting.name) else { continue };

@@ -26,7 +26,6 @@ use dcache_protocol::control::{ApiError, ClusterSpec, ErrorCode, InitOutcome, In
 use dcache_protocol::namespace::{ClusterShape, REPLICAS_MAX, is_name};
 use dcache_protocol::namespace::{NamespaceDeclaration, NamespaceSpecs, merge};
 use dcache_protocol::size::format_duration_ms;
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::tls::TlsMode;
 use dcache_protocol::{
     Addresses, FailureTimeout, LEVEL, NamespaceSpec, NodeId, NodeRecord, NodeState, Persist, SLOTS, VERSION,
@@ -97,7 +96,7 @@ impl Cluster {
             return Ok(InitResult { outcome: InitOutcome::Planned, cluster_id: String::new(), plan });
         }
 
-        let known: BTreeMap<NodeId, Addresses> = records.iter().map(|n| (n.id, n.addresses.clone())).cold_collect();
+        let known: BTreeMap<NodeId, Addresses> = records.iter().map(|n| (n.id, n.addresses.clone())).collect();
         let enrollment = match self.shared.is_insecure {
             true => None,
             false => Some(self.enrollment_for(cluster_id, &spec, &nodes).await?),

@@ -15,7 +15,6 @@ use dcache_node_io::telemetry::audit::AuditEvent;
 use dcache_protocol::Addresses;
 use dcache_protocol::control::{ApiError, ErrorCode, Job};
 use dcache_protocol::level::SAFE_DEFAULTS;
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::tls::{CertificateStatus, TlsMode};
 use std::sync::Arc;
@@ -190,7 +189,7 @@ pub(crate) fn not_encrypted() -> ApiError {
 }
 
 fn sorted(mut all: Vec<CertificateStatus>) -> Vec<CertificateStatus> {
-    all.cold_sort_by(|a, b| a.node.cmp(&b.node));
+    all.sort_by(|a, b| a.node.cmp(&b.node));
     all
 }
 
@@ -202,7 +201,7 @@ pub fn hosts_of(addresses: &Addresses) -> Vec<String> {
     let advertised = [&addresses.gateway, &addresses.cluster, &addresses.control, &addresses.peers].map(host);
     let mut hosts: Vec<String> =
         advertised.into_iter().chain(["localhost", "127.0.0.1", "::1"].map(Into::into)).collect();
-    hosts.cold_sort();
+    hosts.sort();
     hosts.dedup();
     hosts
 }

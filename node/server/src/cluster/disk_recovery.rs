@@ -14,7 +14,6 @@ use dcache_node_raft::MetadataLog;
 use dcache_protocol::NodeState;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::level::PERSIST;
-use dcache_protocol::sort::ColdCollect;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -36,7 +35,7 @@ pub async fn decide(cluster: &Arc<Cluster>, log: &MetadataLog, waiting: &mut Los
             _ => None,
         }
     });
-    let files: BTreeMap<Member, Vec<StoredPartition>> = join_all(calls).await.into_iter().flatten().cold_collect();
+    let files: BTreeMap<Member, Vec<StoredPartition>> = join_all(calls).await.into_iter().flatten().collect();
     if let Some(command) = waiting.step(process::monotonic(), &metadata, &files)
         && let Err(error) = log.propose(command, cluster.shared.failure_timeout().quick_request()).await
     {

@@ -22,7 +22,6 @@ use dcache_protocol::operation::{
     Move, MoveState, MoveStatus, Operation, OperationId, OperationKind, OperationStatus, Pace, Plan, PlanRequest,
     StartRequest, Totals,
 };
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::text::counted;
 use dcache_protocol::{Epoch, NodeId, NodeState, Share};
 use std::collections::{BTreeMap, BTreeSet};
@@ -367,7 +366,7 @@ impl Cluster {
         let mut p99_rise_us = 0;
         if !is_over {
             let (reports, rise) = futures_util::future::join(self.reports(), self.rise()).await;
-            percent = reports.iter().flat_map(|r| &r.moves).map(|each| (each.partition, each.percent)).cold_collect();
+            percent = reports.iter().flat_map(|r| &r.moves).map(|each| (each.partition, each.percent)).collect();
             p99_rise_us = rise;
         }
 
@@ -476,7 +475,7 @@ pub(super) fn load_from(metadata: &Metadata, table: &PartitionTable, reports: &[
     };
     Load {
         partitions: (0..usize::from(metadata.partitions)).map(partition).collect(),
-        nodes: reports.iter().filter(|report| metadata.nodes.contains_key(&report.id)).map(node).cold_collect(),
+        nodes: reports.iter().filter(|report| metadata.nodes.contains_key(&report.id)).map(node).collect(),
     }
 }
 

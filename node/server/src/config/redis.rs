@@ -27,7 +27,6 @@ use dcache_commands::Renames;
 use dcache_core::settings::{bytes_of, check_directive};
 use dcache_core::tuning;
 use dcache_protocol::Persist;
-use dcache_protocol::sort::ColdCollect;
 use dcache_state::saves::Shutdown;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -347,7 +346,7 @@ pub fn changed_setting(name: &str, value: &str) -> Option<(&'static str, String)
 fn limited_classes(limits: &str) -> String {
     let limits = limits.to_ascii_lowercase();
     let words: Vec<&str> = limits.split_ascii_whitespace().collect();
-    let mut classes: BTreeMap<&str, &[&str]> = words.chunks(4).map(|class| (class[0], class)).cold_collect();
+    let mut classes: BTreeMap<&str, &[&str]> = words.chunks(4).map(|class| (class[0], class)).collect();
     classes.retain(|name, class| {
         class.len() < 4 || (bytes_of(class[1]) != Some(0) && !["slave", "replica"].contains(name))
     });

@@ -23,7 +23,6 @@ use dcache_node_io::net::stream::Incoming;
 use dcache_node_io::sys::{process, threads};
 use dcache_node_io::telemetry;
 use dcache_protocol::namespace::{DEFAULT, Inheritable, adopt_defaults, source_of};
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::user::{DEFAULT_USER, any_command};
 use dcache_protocol::{NamespaceSpec, Persist};
 use parking_lot::Mutex;
@@ -248,7 +247,7 @@ fn is_default_saved(metadata: &Metadata) -> bool {
 fn changes(redis: &RedisConfig, before: &Record, metadata: &Metadata) -> Result<Vec<Command>, String> {
     let spec = default_namespace(redis, metadata)?;
 
-    let mut values: BTreeMap<_, _> = before.settings.iter().map(|name| (name.clone(), None)).cold_collect();
+    let mut values: BTreeMap<_, _> = before.settings.iter().map(|name| (name.clone(), None)).collect();
     values.extend(redis.settings.iter().map(|(name, value)| (name.clone(), Some(value.clone()))));
     let is_removed = |name: &&String| {
         *name != DEFAULT_USER && !redis.users.contains_key(*name) && metadata.users.contains_key(*name)

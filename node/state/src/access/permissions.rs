@@ -22,7 +22,6 @@ use dcache_keyspace::namespaces::Namespaces;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::Epoch;
 use dcache_protocol::resp::parse::Args;
-use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::user::{DEFAULT_USER, KeyPattern, RuleError, Selector, User};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -118,7 +117,7 @@ impl UserPermissions {
             let permissions = known.cloned().unwrap_or_else(|| Arc::new(Permissions::new(name, account)));
             (Arc::clone(&permissions.name), permissions)
         });
-        UserPermissions { by_name: permissions.cold_collect(), are_known: metadata.epoch > Epoch(0) }
+        UserPermissions { by_name: permissions.collect(), are_known: metadata.epoch > Epoch(0) }
     }
 
     /// Returns `true` if this user table, which was built from the metadata `before`, is also valid for `metadata`, so

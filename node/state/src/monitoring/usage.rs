@@ -15,7 +15,6 @@ pub mod sampler;
 
 use dcache_protocol::advice::NamespaceCurve;
 use dcache_protocol::misses::NodeMisses;
-use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::usage::{
     RequestCounts, SampledKeys, SampledRow, SampledUsage, StoredKey, Usage, UsageBy, UsageRow,
 };
@@ -48,7 +47,7 @@ pub struct Question {
 }
 
 fn keep_most(rows: &mut Vec<SampledRow>, most: usize) {
-    rows.cold_sort_by(|a, b| b.counts.requests.total_cmp(&a.counts.requests).then_with(|| a.name.cmp(&b.name)));
+    rows.sort_by(|a, b| b.counts.requests.total_cmp(&a.counts.requests).then_with(|| a.name.cmp(&b.name)));
     rows.truncate(most);
 }
 
@@ -103,7 +102,7 @@ pub fn merge(
         };
 
         let mut clients: Vec<(String, f64)> = row.clients.into_iter().filter(|(name, _)| !name.is_empty()).collect();
-        clients.cold_sort_by(|a, b| b.1.total_cmp(&a.1));
+        clients.sort_by(|a, b| b.1.total_cmp(&a.1));
 
         UsageRow {
             name: row.name,
@@ -134,7 +133,7 @@ fn group(rows: RowsByName, stored: &[(StoredKey, f64)]) -> (Vec<SampledRow>, Sto
     let requested = rows.0.keys().map(|(_, name)| name.as_str());
     let names: BTreeSet<&str> = requested.chain(stored.iter().map(|(key, _)| key.name.as_str())).collect();
     let names: Vec<&str> = names.into_iter().collect();
-    let groups: BTreeMap<&str, String> = names.iter().copied().zip(groups::groups(&names)).cold_collect();
+    let groups: BTreeMap<&str, String> = names.iter().copied().zip(groups::groups(&names)).collect();
 
     let mut grouped = RowsByName::default();
     let mut stored_groups = StoredGroups::new();

@@ -4,7 +4,7 @@ use crate::command::data::exec::changes_nothing;
 use dcache_app::App;
 use dcache_app::error::{CliError, Result};
 use dcache_app::gateway::GatewayClient;
-use dcache_node::commands::{COMMANDS, Categories, Command, Flags, manual};
+use dcache_commands::{COMMANDS, Categories, Command, Flags, manual};
 use dcache_tui::{Cluster, Connecting, Effect, OpenContext, RedisCommand};
 use std::rc::Rc;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use super::reader::{PartReader, is_named};
 use crate::import::requests::{ImportFilter, ImportRequests};
 use crate::import::source::{gzip, read_rdb, unreadable};
 use dcache_app::error::{CliError, Result};
-use dcache_node::commands::{self, Renames, Routing};
+use dcache_commands::{self as commands, Renames, Routing};
 use dcache_protocol::resp::parse::Args;
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};

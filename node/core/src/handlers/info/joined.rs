@@ -5,7 +5,6 @@
 //! Ratios are recomputed. Percentiles cannot be merged, so the maximum over all nodes is reported.
 
 use super::human;
-use dcache_protocol::sort::{ColdCollect, ColdSort};
 use std::collections::BTreeMap;
 
 /// Fields that are summed. Fields with several values, as in the `Namespaces` section, are merged by [`parts`].
@@ -101,7 +100,7 @@ fn sections(text: &str) -> Vec<(&str, InfoFields<'_>)> {
 /// Merges the `INFO` output of several nodes. The first text must be the receiving node's.
 pub(crate) fn join(texts: &[String]) -> String {
     let nodes: Vec<BTreeMap<&str, InfoFields<'_>>> =
-        texts.iter().map(|text| sections(text).into_iter().cold_collect()).collect();
+        texts.iter().map(|text| sections(text).into_iter().collect()).collect();
 
     let mut joined = String::new();
     for (section, own) in texts.first().map(|own| sections(own)).unwrap_or_default() {
@@ -111,7 +110,7 @@ pub(crate) fn join(texts: &[String]) -> String {
             let more = others.clone().flatten().map(|(name, _)| *name);
             names.extend(more.filter(|name| !own.iter().any(|(known, _)| known == name)));
             // Sort databases numerically, so that `db10` comes after `db2`.
-            names.cold_sort_by_key(|name| (if section == "Keyspace" { name.len() } else { 0 }, *name));
+            names.sort_by_key(|name| (if section == "Keyspace" { name.len() } else { 0 }, *name));
             names.dedup();
         }
 
@@ -180,7 +179,7 @@ fn ratio(name: &str, before: &[(&str, String)]) -> Option<String> {
 /// Merges a field that holds several values, such as `calls=1,usec=7`.
 fn parts(values: &[String]) -> String {
     let nodes: Vec<BTreeMap<&str, &str>> =
-        values.iter().map(|value| value.split(',').filter_map(|part| part.split_once('=')).cold_collect()).collect();
+        values.iter().map(|value| value.split(',').filter_map(|part| part.split_once('=')).collect()).collect();
     let sum = |name: &str| -> f64 { nodes.iter().filter_map(|node| node.get(name)).map(|value| number(value)).sum() };
     let part = |(name, first): (&str, &str)| {
         let all: Vec<String> = nodes.iter().filter_map(|node| node.get(name)).map(|value| value.to_string()).collect();

@@ -5,7 +5,6 @@ use super::super::key::KeySource;
 use super::super::seal::{SecretKey, kept_key};
 use dcache_protocol::LEVEL;
 use dcache_protocol::snapshot::{FORMAT, MANIFEST_FILE, Manifest, SnapshotFile};
-use dcache_protocol::sort::ColdSort;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -69,7 +68,7 @@ pub struct Opened {
 pub fn list(dir: &Path) -> io::Result<Vec<Opened>> {
     let mut whole: Vec<Opened> =
         fs::read_dir(dir)?.flatten().filter_map(|entry| Opened::read(&entry.path()).ok()).collect();
-    whole.cold_sort_by_key(|of| std::cmp::Reverse((of.manifest.begun_unix_ms, of.dir.clone())));
+    whole.sort_by_key(|of| std::cmp::Reverse((of.manifest.begun_unix_ms, of.dir.clone())));
     Ok(whole)
 }
 

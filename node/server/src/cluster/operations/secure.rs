@@ -38,7 +38,6 @@ use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::operation::{
     Balance, Operation, OperationKind, OperationState, Pace, Plan, PlanRequest, StartRequest,
 };
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::tls::{LinkStats, NEW_ROOT, TlsMode};
 use dcache_protocol::{NodeId, NodeRecord, NodeState};
 use std::sync::Arc;
@@ -137,7 +136,7 @@ impl Cluster {
         let down = nodes.iter().filter(|node| node.state == NodeState::Down);
         let warnings = down.map(|node| format!("{} is down; the operation will wait for it", node.name)).collect();
         let mut names: Vec<String> = nodes.iter().map(|node| node.name.clone()).collect();
-        names.cold_sort();
+        names.sort();
 
         Ok(Plan {
             id: plan_id(&format!("secure {:?} {names:?} {}", request.to, metadata.topology.0)),

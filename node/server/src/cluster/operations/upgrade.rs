@@ -18,7 +18,6 @@ use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::operation::{
     Balance, Operation, OperationKind, OperationState, Plan, PlanRequest, Upgrade, UpgradePhase, UpgradeStatus,
 };
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::text::counted_as;
 use dcache_protocol::{NodeId, NodeRecord, NodeState};
 use std::sync::Arc;
@@ -112,7 +111,7 @@ impl Cluster {
         }
         let is_wanted = |node: &&NodeRecord| if is_restart { is_named(node) } else { node.version != to };
         let mut nodes: Vec<&NodeRecord> = metadata.nodes.values().filter(is_wanted).collect();
-        nodes.cold_sort_by_key(|node| (leader == Some(node.id), &node.name));
+        nodes.sort_by_key(|node| (leader == Some(node.id), &node.name));
 
         let mut warnings: Vec<String> = Vec::new();
         for node in nodes.iter().filter(|node| node.state == NodeState::Down) {

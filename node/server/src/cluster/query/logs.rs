@@ -5,7 +5,6 @@ use crate::cluster::{Cluster, internal};
 use dcache_node_io::telemetry::filter;
 use dcache_protocol::control::ApiError;
 use dcache_protocol::log::{LogFilter, LogFilterChange, LogFilters, LogLine, LogLines, LogQuery};
-use dcache_protocol::sort::ColdSort;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +37,7 @@ impl Cluster {
         };
         let mut items: Vec<LogLine> = nodes.into_iter().flat_map(of_node).collect();
         // The sort is stable, so each node's lines keep their order.
-        items.cold_sort_by_key(|line| line.at_unix_ms);
+        items.sort_by_key(|line| line.at_unix_ms);
         items.drain(..items.len().saturating_sub(query.limit));
         Ok(LogLines { items, missing })
     }
@@ -55,7 +54,7 @@ impl Cluster {
         };
         let (nodes, missing) = self.query_named(node, Call::LogFilter { change }, extract).await?;
         let mut items: Vec<LogFilter> = nodes.into_iter().map(|(node, filter)| LogFilter { node, ..filter }).collect();
-        items.cold_sort_by(|one, other| one.node.cmp(&other.node));
+        items.sort_by(|one, other| one.node.cmp(&other.node));
         Ok(LogFilters { items, missing })
     }
 }

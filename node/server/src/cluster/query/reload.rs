@@ -5,7 +5,6 @@
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{Call, Response};
 use dcache_protocol::control::{ApiError, Reload, Reloads};
-use dcache_protocol::sort::ColdSort;
 use std::sync::Arc;
 
 impl Cluster {
@@ -25,7 +24,7 @@ impl Cluster {
         };
         let (nodes, missing) = self.query_named(node, Call::Reload, extract).await?;
         let mut items: Vec<Reload> = nodes.into_iter().map(|(node, has_files)| Reload { node, has_files }).collect();
-        items.cold_sort_by(|one, other| one.node.cmp(&other.node));
+        items.sort_by(|one, other| one.node.cmp(&other.node));
         Ok(Reloads { items, missing })
     }
 }

@@ -16,7 +16,6 @@ use dcache_protocol::control::{
     NodeStatus, OperationBrief, PartitionTable,
 };
 use dcache_protocol::operation::{MoveState, Operation};
-use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::tls::{LinkStatus, TlsMode};
 use dcache_protocol::usage::UsageBy;
 use dcache_protocol::{FailureTimeout, Incarnation, NodeId, NodeRecord, NodeState, PartitionId, SlotRange};
@@ -78,7 +77,7 @@ impl Cluster {
             let is_leader = lead.leader == Some(node.id);
             nodes.push(node_status(&metadata, node, report, is_leader, lead.voters.contains(&node.id)));
         }
-        nodes.cold_sort_by(|a, b| a.name.cmp(&b.name));
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
 
         let unowned = slots_where(&metadata, |node| node.is_none());
         let replicas = ReplicaHealth::of(&metadata);
@@ -167,7 +166,7 @@ impl Cluster {
         });
         let columns: Vec<Option<PartitionColumns>> = join_all(calls).await;
 
-        let index: BTreeMap<NodeId, usize> = records.iter().enumerate().map(|(i, node)| (node.id, i)).cold_collect();
+        let index: BTreeMap<NodeId, usize> = records.iter().enumerate().map(|(i, node)| (node.id, i)).collect();
         let mut table = PartitionTable {
             epoch: metadata.epoch,
             nodes: records.iter().map(|node| node.name.clone()).collect(),

@@ -12,7 +12,6 @@ use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::history::ClusterHistory;
 use dcache_protocol::level::COMPRESSION;
 use dcache_protocol::misses::{Misses, NodeMisses};
-use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
 use dcache_protocol::usage::{
     KeySample, LIMIT_MAX, LargestKeys, ROWS_MAX, SampledKeys, SlowLogReason, SlowRequest, SlowRequests, Usage, UsageBy,
@@ -101,7 +100,7 @@ impl Cluster {
                 None => missing.push(name),
             }
         }
-        missing.cold_sort();
+        missing.sort();
         (responses, missing)
     }
 
@@ -135,7 +134,7 @@ impl Cluster {
         };
         let ((mut usage, mut missing), (mut stored, others)) = join(usage, stored).await;
         missing.extend(others);
-        missing.cold_sort();
+        missing.sort();
         missing.dedup();
 
         let metadata = self.metadata();
@@ -190,7 +189,7 @@ impl Cluster {
             _ => None,
         };
         let (nodes, missing) = self.query_all(Call::History, extract).await;
-        ClusterHistory { nodes: nodes.into_iter().cold_collect(), missing }
+        ClusterHistory { nodes: nodes.into_iter().collect(), missing }
     }
 
     /// Returns the error replies that clients have received (`GET /v1/errors`).
@@ -216,7 +215,7 @@ impl Cluster {
             all.left_out += requests.left_out;
             all.items.extend(requests.items.into_iter().map(|request| SlowRequest { node: node.clone(), ..request }));
         }
-        all.items.cold_sort_by_key(|request| request.at_unix_ms);
+        all.items.sort_by_key(|request| request.at_unix_ms);
         all
     }
 
@@ -232,7 +231,7 @@ impl Cluster {
         let forecasts = self.query_nodes(|_| can_compress, Call::CompressionForecasts, extract);
         let ((nodes, mut missing), (forecasts, others)) = join(self.counted_misses(), forecasts).await;
         missing.extend(others);
-        missing.cold_sort();
+        missing.sort();
         missing.dedup();
 
         let metadata = self.metadata();
@@ -268,7 +267,7 @@ impl Cluster {
             requests.items.into_iter().map(move |request| SlowRequest { node: node.clone(), ..request })
         };
         let mut items: Vec<SlowRequest> = nodes.into_iter().flat_map(of_node).collect();
-        items.cold_sort_by_key(|request| std::cmp::Reverse(request.at_unix_ms));
+        items.sort_by_key(|request| std::cmp::Reverse(request.at_unix_ms));
         items.truncate(count);
         SlowRequests { items, missing }
     }

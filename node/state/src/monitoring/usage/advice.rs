@@ -11,7 +11,6 @@ use dcache_protocol::compression::CompressionForecast;
 use dcache_protocol::misses::{Fraction, NamespaceMisses, NodeMisses};
 use dcache_protocol::namespace::NamespaceSpec;
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
-use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
 
 /// A gain must be this many times its displayed error, which is a 95% confidence interval.
@@ -59,7 +58,7 @@ pub fn advise(
     curves.retain(|curve| curve.sampled >= SAMPLED_MIN);
     let compression = sum_forecasts(forecasts);
     found.extend(compression.iter().filter_map(|forecast| compress(forecast, &curves)));
-    found.cold_sort_by(|a, b| b.0.total_cmp(&a.0));
+    found.sort_by(|a, b| b.0.total_cmp(&a.0));
     Advice { items: found.into_iter().map(|(_, suggestion)| suggestion).collect(), open, curves, compression, missing }
 }
 

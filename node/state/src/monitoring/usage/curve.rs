@@ -14,7 +14,6 @@
 use super::misses::{ERRORS, with_error};
 use dcache_protocol::advice::{CurvePoint, NamespaceCurve};
 use dcache_protocol::misses::{Fraction, NodeMisses, SampledMisses};
-use dcache_protocol::sort::ColdSort;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
@@ -50,7 +49,7 @@ fn curve(name: &str, of_nodes: &[&SampledMisses], seconds: f64) -> Option<Namesp
 
     let miss_ratio = of_nodes.iter().map(|node| misses_of(node)).sum::<f64>() / reads as f64;
     let mut quarters: Vec<u64> = curves().flat_map(|curve| &curve.points).map(|point| point.quarters).collect();
-    quarters.cold_sort();
+    quarters.sort();
     quarters.dedup();
 
     let estimate = |quarters: u64| {

@@ -7,7 +7,6 @@ use crate::clients::Client;
 use dcache_commands::Command;
 use dcache_protocol::client_errors::{ClientErrors, ErrorRow, OTHER, ROWS_MAX};
 use dcache_protocol::error::error_kind;
-use dcache_protocol::sort::ColdSort;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -57,7 +56,7 @@ impl ErrorTable {
     fn into_rows(mut self, most: usize) -> Vec<ErrorRow> {
         let others = self.0.remove(&other());
         let mut rows: Vec<(ErrorKey, Occurrences)> = std::mem::take(&mut self.0).into_iter().collect();
-        rows.cold_sort_by_key(|(_, occurrences)| Reverse(occurrences.count));
+        rows.sort_by_key(|(_, occurrences)| Reverse(occurrences.count));
 
         let rest = rows.split_off(rows.len().min(most)).into_iter().map(|(_, occurrences)| occurrences);
         for occurrences in others.into_iter().chain(rest) {

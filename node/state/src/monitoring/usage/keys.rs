@@ -1,6 +1,5 @@
 //! Cluster-wide reports on stored keys, merged from the largest keys and random samples that nodes collect on request.
 
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::usage::{KeySample, LargestKeys, NamespaceSample, SampledKeys, StoredKey};
 use std::collections::BTreeMap;
 
@@ -17,7 +16,7 @@ pub fn largest(
         let items = of.items.into_iter().filter(|key| namespace.is_none_or(|namespace| namespace == key.namespace));
         all.items.extend(items.map(|key| StoredKey { node: Some(node.clone()), ..key }));
     }
-    all.items.cold_sort_by(|a, b| b.bytes.cmp(&a.bytes).then_with(|| a.name.cmp(&b.name)));
+    all.items.sort_by(|a, b| b.bytes.cmp(&a.bytes).then_with(|| a.name.cmp(&b.name)));
     if let Some(next) = all.items.get(count) {
         all.others_at_most = all.others_at_most.max(next.bytes);
     }
@@ -73,7 +72,7 @@ fn summary_of(namespace: String, keys: &[(StoredKey, f64)]) -> NamespaceSample {
 /// Returns the weighted `quantile` of `numbers`, or `None` if there are no numbers.
 pub(super) fn quantile(numbers: impl Iterator<Item = (u64, f64)>, quantile: f64) -> Option<u64> {
     let mut sorted: Vec<(u64, f64)> = numbers.collect();
-    sorted.cold_sort_by_key(|(number, _)| *number);
+    sorted.sort_by_key(|(number, _)| *number);
     let wanted = sorted.iter().map(|(_, weight)| weight).sum::<f64>() * quantile;
     let mut seen = 0.0;
     let found = sorted.iter().find(|(_, weight)| {

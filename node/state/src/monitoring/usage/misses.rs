@@ -6,7 +6,6 @@
 //! how much the estimate changes when each subset in turn is omitted (the jackknife method).
 
 use dcache_protocol::misses::{Fraction, MissCounts, Misses, NamespaceMisses, NodeMisses, SampledMisses};
-use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
 
 /// Number of standard errors in a 95% confidence interval estimated from 16 subsets (Student's t).
@@ -42,7 +41,7 @@ pub fn merge(nodes: Vec<NodeMisses>, missing: Vec<String>) -> Misses {
     let seconds = window_ms.max(1000) as f64 / 1000.0;
     let mut items: Vec<NamespaceMisses> =
         by_name.into_iter().filter_map(|(name, sum)| summary(name, &sum, seconds)).collect();
-    items.cold_sort_by(|a, b| b.misses_a_second.total_cmp(&a.misses_a_second));
+    items.sort_by(|a, b| b.misses_a_second.total_cmp(&a.misses_a_second));
     Misses { window_ms, items, missing }
 }
 

@@ -5,7 +5,6 @@
 //! one row, so that no request is omitted. (Systematic sampling: W. G. Madow, 1949.)
 
 use super::sampler::{LookupResult, SampledRequest, WINDOW};
-use dcache_protocol::sort::ColdSort;
 use dcache_protocol::usage::{ROWS_MAX, RequestCounts, SampledRow, SampledUsage, UsageBy};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +36,7 @@ pub fn sum(mut sample: Vec<Arc<SampledRequest>>, by: UsageBy, uptime: Duration, 
         rows: Vec::new(),
     };
     sample.retain(|request| by == UsageBy::Clients || request.key.is_some());
-    sample.cold_sort_by(|a, b| a.subject(by).cmp(&b.subject(by)));
+    sample.sort_by(|a, b| a.subject(by).cmp(&b.subject(by)));
     let mut runs: Vec<SameSubject<'_>> = sample.chunk_by(|a, b| a.subject(by) == b.subject(by)).collect();
     if by == UsageBy::Groups && runs.len() > rows {
         join_neighbours(&runs, rows, &mut usage);
