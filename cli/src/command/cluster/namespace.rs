@@ -34,6 +34,9 @@ pub async fn run(app: &App, verb: NamespaceVerb) -> Result<Exit> {
     }
 }
 
+/// Width of the labels of `namespace show`.
+const LABEL_WIDTH: usize = "stale-while-revalidate".len();
+
 const COLUMNS: &[Column] = &[
     Column::new("NAMESPACE", "namespace name"),
     Column::new("MATCH", "key prefix or database that the namespace matches"),
@@ -171,11 +174,11 @@ async fn show(app: &App, control: &Control, name: &str) -> Result<Exit> {
 
         for (column, value) in COLUMNS.iter().zip(cells(&namespace, &status, keys)).skip(1) {
             let label = column.name.to_lowercase();
-            app.out.line(&format!("  {label:11}  {value}{}", origin(&label)))?;
+            app.out.line(&format!("  {label:LABEL_WIDTH$}  {value}{}", origin(&label)))?;
         }
-        app.out.line(&format!("  {:11}  {}{}", "evict", eviction_scope(&namespace), origin("evict")))?;
+        app.out.line(&format!("  {:LABEL_WIDTH$}  {}{}", "evict", eviction_scope(&namespace), origin("evict")))?;
         if namespace.spec.placement != Placement::default() {
-            app.out.line(&format!("  {:11}  {}", "placement", namespace.spec.placement))?;
+            app.out.line(&format!("  {:LABEL_WIDTH$}  {}", "placement", namespace.spec.placement))?;
         }
         for line in compression(&namespace).into_iter().chain(chosen(&namespace.stats.chosen)) {
             app.out.line(&line)?;
@@ -214,7 +217,7 @@ fn eviction_scope(namespace: &NamespaceStatus) -> String {
 
 /// Describes the compression mode, and its effect and cost on all nodes.
 fn compression(namespace: &NamespaceStatus) -> Vec<String> {
-    let mode = format!("  {:11}  {}", "compress", namespace.spec.compress.name());
+    let mode = format!("  {:LABEL_WIDTH$}  {}", "compress", namespace.spec.compress.name());
     let Some(stats) = &namespace.stats.compression else { return vec![mode] };
 
     let [original, stored, dictionaries] =
@@ -226,11 +229,14 @@ fn compression(namespace: &NamespaceStatus) -> Vec<String> {
     vec![
         format!("{mode}, ratio {:.2}: {original} stored in {stored}", stats.ratio),
         format!(
-            "  {:11}  {compressed} of {}, including replicas; {dictionaries} of dictionaries",
+            "  {:LABEL_WIDTH$}  {compressed} of {}, including replicas; {dictionaries} of dictionaries",
             "",
             counted_as(items, "entry", "entries")
         ),
-        format!("  {:11}  CPU: {compress:.2}s to compress, {decompress:.2}s to decompress, {train:.2}s to train", ""),
+        format!(
+            "  {:LABEL_WIDTH$}  CPU: {compress:.2}s to compress, {decompress:.2}s to decompress, {train:.2}s to train",
+            ""
+        ),
     ]
 }
 
@@ -242,8 +248,8 @@ fn chosen(choices: &[PolicyChoice]) -> Vec<String> {
             None => "since startup".to_string(),
             Some(at_ms) => format!("since {}", rfc3339(at_ms)),
         };
-        lines.push(format!("  {:11}  {} on {} {since}", "auto", choice.policy, clean(&choice.node)));
-        lines.push(format!("  {:11}  {}", "", clean(&choice.reason)));
+        lines.push(format!("  {:LABEL_WIDTH$}  {} on {} {since}", "auto", choice.policy, clean(&choice.node)));
+        lines.push(format!("  {:LABEL_WIDTH$}  {}", "", clean(&choice.reason)));
     }
     lines
 }
