@@ -112,7 +112,7 @@ class TlsCluster(Cluster):
             with open(spec, "w") as file:
                 peers = "".join(f"  - peers: {doors[3]}\n" for doors in self.doors.values())
                 strong = "  - {name: strong, match: {prefix: 'strong:'}, consistency: strong}\n"
-                file.write(f"name: {NAME}\ncopies: 1\nnodes:\n{peers}namespaces:\n{strong}")
+                file.write(f"name: {NAME}\nreplicas: 1\nnodes:\n{peers}namespaces:\n{strong}")
             self.run("cluster", "init", "-f", spec, "--yes")
         self.wait_well([self.control(name) for name in self.doors])
 

@@ -143,7 +143,7 @@ class Cluster:
 
     def start(self):
         """Starts what does not run, and waits until every copy is in sync, by what every node knows."""
-        words = ["cluster", "init", "--local", "3", "--name", NAME, "--copies", "1", "--memory", "256MiB", "--detach",
+        words = ["cluster", "init", "--local", "3", "--name", NAME, "--replicas", "1", "--memory", "256MiB", "--detach",
                  "--wait-timeout", "2m", "-o", "json"]
         local = json.loads(self.run(*words))["nodes"]
         self.pids = {node["name"]: node["pid"] for node in local}
