@@ -5,7 +5,6 @@
 
 use crate::root;
 use dcache_protocol::FailureTimeout;
-use dcache_protocol::size::format_size;
 use std::time::Duration;
 use syn::{BinOp, Expr, Item, Lit};
 
@@ -30,7 +29,7 @@ fn limits_page_is_fresh() {
 fn expand(placeholder: &str) -> String {
     match placeholder.split(' ').collect::<Vec<_>>()[..] {
         ["scaled", method] => seconds(scaled(method)),
-        ["bytes", file, expression] => format_size(value_in(file, expression)),
+        ["bytes", file, expression] => size(value_in(file, expression)),
         ["count", file, expression] => grouped(value_in(file, expression)),
         ["ms", file, expression] => seconds(Duration::from_millis(value_in(file, expression))),
         _ => panic!("unknown placeholder: {placeholder}"),
@@ -51,6 +50,13 @@ fn scaled(method: &str) -> Duration {
         "invalidation" => timeout.invalidation(),
         _ => panic!("unknown timeout: {method}"),
     }
+}
+
+/// Formats a size in the largest unit that divides it.
+fn size(bytes: u64) -> String {
+    let unit = (bytes.trailing_zeros() / 10).min(3);
+
+    format!("{} {}", bytes >> (10 * unit), ["B", "KiB", "MiB", "GiB"][unit as usize])
 }
 
 fn seconds(time: Duration) -> String {

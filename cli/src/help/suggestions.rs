@@ -163,8 +163,9 @@ fn for_word(path: &str, word: &str) -> Option<String> {
         ("keys", _) if !word.starts_with('-') => {
             Some("to list keys: dcache scan 'user:*'; for reports: dcache keys hot|big|groups|sample".into())
         }
-        ("", _) => dcache_commands::lookup(word.as_bytes())
-            .map(|_| format!("this is a Redis command: dcache exec {word} ...")),
+        ("", _) => {
+            dcache_commands::lookup(word.as_bytes()).map(|_| format!("this is a Redis command: dcache exec {word} ..."))
+        }
         _ => None,
     }
 }

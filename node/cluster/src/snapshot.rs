@@ -70,11 +70,7 @@ pub fn manifest(metadata: &Metadata, operation: &Operation, snapshot: &Snapshot,
         bytes: files.iter().map(|file| file.bytes).sum(),
         namespaces: metadata.namespaces.values().cloned().collect(),
         pin_rules: metadata.pin_rules.iter().cloned().collect(),
-        libraries: metadata
-            .libraries
-            .iter()
-            .map(|(name, library)| (name.clone(), library.code.to_string()))
-            .collect(),
+        libraries: metadata.libraries.iter().map(|(name, library)| (name.clone(), library.code.to_string())).collect(),
         files,
     }
 }

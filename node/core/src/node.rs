@@ -161,7 +161,7 @@ impl Node {
         let started = (config.clock.monotonic)();
         let threads = config.workers.max(1) + script::THREADS_MAX;
 
-        let mut namespace_ids = NamespaceIds::new();
+        let mut namespace_ids = NamespaceIds::default();
         let ids = namespace_ids.assign(metadata.namespaces.keys());
         let view = View::new(metadata.clone(), None, config.member(), ids, None);
         configure(&engine, &view);
@@ -227,7 +227,7 @@ impl Node {
             history: Mutex::new(History::new(started, command::COMMANDS.len())),
             upkeep: Upkeep::default(),
             forecasts: Default::default(),
-            idleness: Idleness::new(),
+            idleness: Idleness::default(),
             lease: Lease::new(config.clock, metadata.failure_timeout()),
             invalidations: InvalidationState::default(),
             directives: Default::default(),

@@ -46,7 +46,7 @@ pub fn node(number: usize, metadata: &Metadata) -> TestNode {
         time: Time::new(&config.clock),
         views: Published::new(view_of(&config, Arc::new(metadata.clone()), None), 1),
         locks,
-        idleness: Idleness::new(),
+        idleness: Idleness::default(),
         clients: Clients::new(config.clients_max, config.memory_bytes),
         lost_keys: LostKeyCounters::default(),
         config,
@@ -84,7 +84,7 @@ impl TestNode {
 }
 
 fn view_of(config: &Config, metadata: Arc<Metadata>, leader: Option<NodeId>) -> View {
-    let mut ids = NamespaceIds::new();
+    let mut ids = NamespaceIds::default();
     let ids = ids.assign(metadata.namespaces.keys());
 
     View::new(metadata, leader, config.member(), ids, None)

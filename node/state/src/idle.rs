@@ -32,9 +32,9 @@ pub struct Idleness {
     wake: OnceLock<Wake>,
 }
 
-impl Idleness {
+impl Default for Idleness {
     /// Creates the state for a newly started node, which counts as active.
-    pub fn new() -> Idleness {
+    fn default() -> Idleness {
         Idleness {
             is_busy: AtomicBool::new(true),
             is_idle: AtomicBool::default(),
@@ -43,7 +43,9 @@ impl Idleness {
             wake: OnceLock::new(),
         }
     }
+}
 
+impl Idleness {
     /// Registers `wake` to be called, on any thread, whenever the node leaves the idle state. Only the first
     /// registration takes effect.
     pub fn on_activity(&self, wake: Wake) {

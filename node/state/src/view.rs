@@ -172,8 +172,7 @@ impl View {
         // entries.
         let before = before.filter(|before| before.is_of(&metadata, member));
         let mut nodes = nodes_of(&metadata);
-        let index_of: BTreeMap<NodeId, u16> =
-            nodes.iter().zip(0u16..).map(|(node, index)| (node.id, index)).collect();
+        let index_of: BTreeMap<NodeId, u16> = nodes.iter().zip(0u16..).map(|(node, index)| (node.id, index)).collect();
         let owner = |partition: &Configuration| {
             let Some(index) = partition.holder().and_then(|id| index_of.get(&id)).copied() else { return NO_OWNER };
             // If the primary is an earlier incarnation of this node, its data is lost and this process must not serve
@@ -246,12 +245,8 @@ impl View {
         if before.metadata.partitions != self.metadata.partitions {
             return;
         }
-        self.handed_over = before
-            .handed_over
-            .iter()
-            .filter(|(_, since)| is_late(**since, now))
-            .map(|(&id, &at)| (id, at))
-            .collect();
+        self.handed_over =
+            before.handed_over.iter().filter(|(_, since)| is_late(**since, now)).map(|(&id, &at)| (id, at)).collect();
         let was_mine = |index: usize| before.owners[index] == before.my_index && before.my_index != NO_OWNER;
         let is_mine = |index: usize| self.owners[index] == self.my_index;
         let lost = (0..self.owners.len()).filter(|&index| was_mine(index) && !is_mine(index));
@@ -665,7 +660,7 @@ mod tests {
     fn view_with(specs: &[NamespaceSpec]) -> View {
         let mut metadata = fixture::metadata(1);
         metadata.namespaces.extend(specs.iter().map(|s| (s.name.clone(), s.clone())));
-        let mut ids = NamespaceIds::new();
+        let mut ids = NamespaceIds::default();
         let ids = ids.assign(metadata.namespaces.keys()).clone();
         View::new(Arc::new(metadata), None, fixture::member(0), &ids, None)
     }
@@ -720,7 +715,7 @@ mod tests {
     #[test]
     fn namespace_ids_are_stable_and_reused_only_after_settling() {
         let names = |list: &[&str]| list.iter().map(ToString::to_string).collect::<Vec<String>>();
-        let mut ids = NamespaceIds::new();
+        let mut ids = NamespaceIds::default();
         let first = ids.assign(names(&["default", "a", "b"]).iter()).clone();
         assert_eq!((first["default"], first["a"], first["b"]), (NamespaceId(0), NamespaceId(1), NamespaceId(2)));
         let second = ids.assign(names(&["default", "b", "c"]).iter()).clone();
@@ -731,7 +726,7 @@ mod tests {
 
     #[test]
     fn maximum_number_of_namespaces_all_get_ids() {
-        let mut ids = NamespaceIds::new();
+        let mut ids = NamespaceIds::default();
         let many: Vec<String> =
             std::iter::once("default".to_string()).chain((1..NAMESPACES_MAX).map(|n| format!("n{n}"))).collect();
         assert_eq!(ids.assign(many.iter()).len(), 256);
@@ -746,7 +741,7 @@ mod tests {
         let mut metadata = fixture::metadata(3);
         let down = fixture::id(2);
         metadata.nodes.get_mut(&down).expect("third").state = NodeState::Down;
-        let ids = NamespaceIds::new().assign(metadata.namespaces.keys()).clone();
+        let ids = NamespaceIds::default().assign(metadata.namespaces.keys()).clone();
         let view = View::new(Arc::new(metadata.clone()), None, fixture::member(0), &ids, None);
         for slot in Slot::all() {
             let primary = metadata.holder_of(slot).expect("placed").id;
@@ -766,7 +761,7 @@ mod tests {
 
     #[test]
     fn empty_metadata_leaves_all_slots_unassigned() {
-        let ids = NamespaceIds::new().assign(std::iter::empty()).clone();
+        let ids = NamespaceIds::default().assign(std::iter::empty()).clone();
         let view = View::new(Arc::new(Metadata::empty()), None, fixture::member(0), &ids, None);
         assert!(Slot::all().all(|slot| view.owner(slot) == Owner::Unassigned && !view.is_mine(slot)));
         assert_eq!((view.slots_served(), view.my_node(), view.owns_everything()), (0, None, false));

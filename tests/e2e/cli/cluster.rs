@@ -405,7 +405,7 @@ fn namespace_changes_apply_to_all_nodes() {
     assert_eq!(home.ok(&["namespace", "show", "sess", "-o", "json"]).json()["spec"]["eviction"], "lru");
     let default = home.ok(&["namespace", "show", "default"]);
     for node in ["n1", "n2"] {
-        let line = format!("  auto         lru on {node} since startup");
+        let line = format!("  auto                    lru on {node} since startup");
         assert!(default.text().lines().any(|seen| seen == line), "{line:?} is missing in\n{default:?}");
     }
     assert_eq!(home.run(&["namespace", "delete", "default", "--yes"]).code, 2);

@@ -294,16 +294,14 @@ fn longer_prefix_is_refused_if_replicas_do_not_fit() {
 }
 
 #[test]
-fn longer_prefix_is_refused_if_decompressed_keys_do_not_fit() {
+fn moved_keys_must_fit_without_compression() {
     let home = Home::new();
     let mut cluster = FullCluster::start(&home, ["16MiB"; 3], "--eviction none --compress auto");
-    let change = "namespace set plain --prefix job:1 --compress off --dry-run";
+    assert_eq!(cluster.run("namespace set default --eviction none").code, 0);
+    cluster.fill(&["SET"], 4000);
 
-    cluster.fill(&["SET"], 10);
-    assert_eq!(cluster.run(change).code, 0);
-
-    cluster.fill(&["SET"], 20_000);
-    let outcome = cluster.run(change);
+    assert_eq!(cluster.run("namespace set few --prefix job:10 --compress off --dry-run").code, 0);
+    let outcome = cluster.run("namespace delete jobs --confirm jobs");
     assert!(outcome.code == 7 && outcome.stderr.contains("the node has room for"), "{outcome:?}");
 }
 

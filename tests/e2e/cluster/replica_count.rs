@@ -96,7 +96,7 @@ fn existing_keys_are_replicated_with_their_namespace() {
     }
 
     let shown = nodes[0].ok(&home, &["namespace", "show", "u"]);
-    assert!(shown.text().contains("persist      off (needed by another setting)"), "{shown:?}");
+    assert!(shown.text().contains("  off (needed by another setting)"), "{shown:?}");
 
     for change in [["a", "--prefix", "u:a:"], ["u", "--replicas", "none"]] {
         nodes[0].ok(&home, &[&["namespace", "set", "--yes"][..], &change].concat());

@@ -187,9 +187,7 @@ fn shares(total: u64, wanted: &[Quota]) -> Vec<u64> {
                 order.push((wanted[index].held > floor, remainder, index));
             }
 
-            order.sort_by_key(|(holds_more, remainder, index)| {
-                (!holds_more, std::cmp::Reverse(*remainder), *index)
-            });
+            order.sort_by_key(|(holds_more, remainder, index)| (!holds_more, std::cmp::Reverse(*remainder), *index));
             let rounded_up =
                 order.into_iter().filter(|(_, remainder, _)| *remainder > 0).take((left - sum.min(left)) as usize);
             for (_, _, index) in rounded_up {

@@ -1,4 +1,4 @@
-//! The pushes that tell cluster-aware clients about a failover.
+//! The pushes that notify cluster-aware clients of a failover.
 
 use crate::node::Node;
 use crate::tests::fixture::{self, Caller, Cluster, id};

@@ -69,8 +69,7 @@ pub fn recover_standalone(store: &Store, metadata: &mut Metadata, before: Option
     // Without the list, only the files of the previous process are complete.
     let file = read.ok().flatten().and_then(|bytes| serde_json::from_slice::<UnservedFile>(&bytes).ok());
     let before = file.as_ref().map(|file| file.written_by).or(before);
-    let served_by: BTreeMap<PartitionId, Incarnation> =
-        file.into_iter().flat_map(|file| file.partitions).collect();
+    let served_by: BTreeMap<PartitionId, Incarnation> = file.into_iter().flat_map(|file| file.partitions).collect();
 
     let member = store.core.config().member();
     let mut stored = store.stored();

@@ -13,15 +13,17 @@ pub struct NamespaceIds {
     leaving: BTreeSet<u8>,
 }
 
-impl NamespaceIds {
+impl Default for NamespaceIds {
     /// Creates the assignment in which only the default namespace has an ID.
-    pub fn new() -> NamespaceIds {
+    fn default() -> NamespaceIds {
         NamespaceIds {
             used: BTreeMap::from([(namespace::DEFAULT.to_string(), NamespaceId(0))]),
             leaving: BTreeSet::new(),
         }
     }
+}
 
+impl NamespaceIds {
     /// Assigns ids to exactly the given names and returns the mapping. Existing names keep their ids.
     pub fn assign<'a>(&mut self, names: impl Iterator<Item = &'a String>) -> &BTreeMap<String, NamespaceId> {
         let names: BTreeSet<&String> = names.collect();

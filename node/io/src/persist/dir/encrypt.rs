@@ -142,7 +142,7 @@ impl StoreDir {
     }
 
     /// Like [`StoreDir::copy_partition`], for a segment of the write log. The copy states the same synced offsets, by
-    /// which recovery tells damage from a torn tail.
+    /// which recovery distinguishes damage from a torn tail.
     fn copy_segment(&self, from: &Path, id: SegmentId, to: &Path, key: &SecretKey) -> io::Result<Copied> {
         let mut reader = SegmentReader::open(&*self.disk, from, id, Some(key))?;
         if reader.is_encrypted() {
