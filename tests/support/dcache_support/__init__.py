@@ -13,6 +13,7 @@ deletes their temporary directories. Everything listens on loopback. The package
 from .cli import Cli, CommandError, isolated_environment
 from .client import Client, Push, ReplyError, connect, encode
 from .cluster import Cluster
+from .local import LocalCluster
 from .ports import free_port
 from .process import Process, ProcessExited
 from .servers import Memcached, Node, Redis, Server
@@ -26,6 +27,7 @@ __all__ = [
     "Client",
     "Cluster",
     "CommandError",
+    "LocalCluster",
     "Memcached",
     "Node",
     "Process",

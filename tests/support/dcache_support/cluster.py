@@ -7,8 +7,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
 
-from .cli import Cli
+from .cli import Cli, CommandError
 from .ports import HOST
+from .process import Process
 from .servers import Node
 from .tls import Certificate
 from .waiting import TIMEOUT_SECONDS, wait_until
@@ -33,6 +34,7 @@ class Cluster:
         variables: Mapping[str, str] | None = None,
         certificate: Certificate | None = None,
         tls_mode: str = "required",
+        listeners: Sequence[str] = (),
         **settings: object,
     ) -> None:
         self.program = program
@@ -41,6 +43,7 @@ class Cluster:
         self.variables = variables
         self.certificate = certificate
         self.tls_mode = tls_mode
+        self.listeners = listeners
         self.nodes: list[Node] = []
 
         self._resources = contextlib.ExitStack()
@@ -94,6 +97,16 @@ class Cluster:
         wait_until(is_member, f"{node.name} to join", ignoring=(OSError,))
         return node
 
+    def start_stopped_nodes(self) -> None:
+        """Starts every node that has exited, and waits until each is ready."""
+        stopped = [node for node in self.nodes if not node.is_running()]
+
+        # Without a quorum, a node delays its replies for seconds, so all start before any is probed.
+        for node in stopped:
+            Process.start(node)
+        for node in stopped:
+            node.wait_until_ready()
+
     def is_healthy(self) -> bool:
         """Returns True if every running node reports the same epoch, and that all replicas are in sync."""
         # One node's report is not enough: after a restart or a pause, it can briefly be out of date.
@@ -105,6 +118,15 @@ class Cluster:
 
     def wait_until_healthy(self, timeout: float = TIMEOUT_SECONDS) -> None:
         wait_until(self.is_healthy, "a healthy cluster", timeout, ignoring=(OSError,), interval=HEALTH_POLL_INTERVAL_SECONDS)
+
+    def wait_until_no_findings(self, timeout: float = TIMEOUT_SECONDS) -> None:
+        """Waits until `dcache cluster status` shows the same epoch and no finding on every node. This is stricter than health."""
+
+        def has_no_findings() -> bool:
+            statuses = [node.cli.json("cluster", "status") for node in self.nodes]
+            return len({status["epoch"] for status in statuses}) == 1 and not any(status["findings"] for status in statuses)
+
+        wait_until(has_no_findings, "a cluster without findings", timeout, ignoring=(CommandError,), interval=HEALTH_POLL_INTERVAL_SECONDS)
 
     def _form(self, count: int, settings: Mapping[str, object]) -> None:
         for _ in range(count):
@@ -130,6 +152,7 @@ class Cluster:
             variables={"HOME": str(self.directory), **(self.variables or {})},
             certificate=self.certificate,
             tls_mode=self.tls_mode,
+            listeners=self.listeners,
         )
 
         self.nodes.append(self._resources.enter_context(node))

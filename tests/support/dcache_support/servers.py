@@ -104,6 +104,7 @@ class Node(Server):
     """A dcache node on free ports, standalone until it joins a cluster. `port` is the gateway's.
 
     `flags` are passed to `dcache node start`. With a `certificate`, `tls_mode` is the value of `--tls-mode`.
+    `listeners` names optional listeners to open, such as `memcached`. `addresses` has every listener, by the name of its flag.
     """
 
     def __init__(
@@ -117,6 +118,7 @@ class Node(Server):
         variables: Mapping[str, str] | None = None,
         certificate: Certificate | None = None,
         tls_mode: str = "required",
+        listeners: Iterable[str] = (),
         waits: bool = True,
     ) -> None:
         port = port or free_port()
@@ -125,8 +127,11 @@ class Node(Server):
         self.peer_port = free_port()
 
         ports = {"gateway": port, "listen": self.cluster_port, "control": self.control_port, "peers": self.peer_port}
+        ports |= {listener: free_port() for listener in listeners}
+        self.addresses = {flag: f"{HOST}:{number}" for flag, number in ports.items()}
+
         command = [program, "node", "start", f"--name={name}", f"--memory={memory}", "--data-dir=data"]
-        command += [f"--{flag}={HOST}:{number}" for flag, number in ports.items()]
+        command += [f"--{flag}={address}" for flag, address in self.addresses.items()]
         if certificate:
             command += [f"--tls-cert={certificate.path}", f"--tls-key={certificate.key}", f"--tls-mode={tls_mode}"]
 

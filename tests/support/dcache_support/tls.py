@@ -16,14 +16,17 @@ class Certificate:
     ca: Path
 
     @classmethod
-    def create(cls, directory: Path) -> Self:
-        """Creates a CA, and a P-256 certificate for 127.0.0.1 and localhost, in `directory`. Needs `openssl`."""
+    def create(cls, directory: Path, key_type: str = "ec") -> Self:
+        """Creates a CA, and a certificate for 127.0.0.1 and localhost, in `directory`. Needs `openssl`.
+
+        `key_type` is `ec` for P-256, or `rsa:BITS`.
+        """
         certificate = cls(directory / "node.crt", directory / "node.key", directory / "ca.crt")
         ca_key = directory / "ca.key"
 
-        _request(certificate.ca, ca_key, "-subj", "/CN=Test CA", "-addext", "keyUsage=critical,keyCertSign")
+        _request(certificate.ca, ca_key, key_type, "-subj", "/CN=Test CA", "-addext", "keyUsage=critical,keyCertSign")
         _request(
-            certificate.path, certificate.key, "-subj", "/CN=localhost", "-CA", certificate.ca, "-CAkey", ca_key,
+            certificate.path, certificate.key, key_type, "-subj", "/CN=localhost", "-CA", certificate.ca, "-CAkey", ca_key,
             "-addext", "subjectAltName=IP:127.0.0.1,DNS:localhost", "-addext", "basicConstraints=critical,CA:FALSE",
         )
         return certificate
@@ -33,6 +36,9 @@ class Certificate:
         return ssl.create_default_context(cafile=self.ca)
 
 
-def _request(path: Path, key: Path, *options: str | Path) -> None:
-    key_options = ["-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-keyout", str(key)]
+def _request(path: Path, key: Path, key_type: str, *options: str | Path) -> None:
+    key_options = ["-nodes", "-newkey", key_type, "-keyout", str(key)]
+    if key_type == "ec":
+        key_options += ["-pkeyopt", "ec_paramgen_curve:P-256"]
+
     subprocess.run(["openssl", "req", "-x509", *key_options, "-out", path, *options], capture_output=True, check=True)
