@@ -1,5 +1,5 @@
-//! `dcache import` and `dcache export` with RDB files: samples written by real servers (`tests/clients/rdb.py
-//! --sample`), and invalid files.
+//! `dcache import` and `dcache export` with RDB files: samples written by real servers (
+//! `tests/compat/rdb_data.py`), and invalid files.
 
 use super::snapshots::single_node;
 use dcache_harness::resp::RespClient;

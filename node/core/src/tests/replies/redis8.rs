@@ -1,4 +1,4 @@
-//! Tests of the commands and options from Redis 8. `tests/clients/differential_redis8.py` covers their syntax errors.
+//! Tests of the commands and options from Redis 8. `tests/compat/differential/differential_redis8.py` covers their syntax errors.
 
 use super::string::{namespace, with_namespace};
 use crate::tests::fixture::{self, Cluster};
