@@ -4,7 +4,7 @@
 //!
 //! - *Cluster*: as in Redis Cluster, all keys must be in one slot that this node owns. Otherwise the reply is
 //!   `CROSSSLOT`, `MOVED` or `CLUSTERDOWN`.
-//! - *Gateway*: the command table ([`Gateway`]) determines the route, and requests for other nodes' keys are forwarded.
+//! - *Gateway*: the command table ([`Routing`]) determines the route, and requests for other nodes' keys are forwarded.
 //! - *Peer*: a request from another node is never forwarded again. If this node does not own its keys, the request does
 //!   not run and the sender is notified.
 //!

@@ -56,7 +56,7 @@ pub struct Mode {
     pub opts_out: bool,
     /// Whether the client's own writes are left out (`NOLOOP`).
     pub no_loop: bool,
-    /// The ID by which a `NOLOOP` client recognizes its own writes. See [`dcache_protocol::peer::DataHeader::writer`].
+    /// The ID by which a `NOLOOP` client recognizes its own writes. See [`dcache_protocol::peer::RequestContext::writer`].
     pub writer: u64,
     /// The `CLIENT CACHING` setting for the next request.
     pub caching: Option<bool>,

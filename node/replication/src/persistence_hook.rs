@@ -27,7 +27,7 @@ pub trait PersistenceHook: Send + Sync {
     /// them from [`Replication::clean`].
     fn mark_dirty(&self, _partitions: &[PartitionId]) {}
 
-    /// Persists new invalidations. `record` is later passed to [`crate::Invalidator::load_persisted_invalidations`].
+    /// Persists new invalidations. `record` is later passed to `Invalidator::load_persisted_invalidations`.
     fn record_invalidation(&self, record: &[u8]);
 }
 

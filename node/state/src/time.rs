@@ -16,7 +16,7 @@
 //! of the node that requests a lease from it, so that the TTLs on the other nodes are unaffected. Unix time is the
 //! median of all nodes' wall clocks, so a single wrong clock has no effect and is reported.
 //!
-//! [`Node::maintain`] and the heartbeat code decide when the clocks are read.
+//! `Node::maintain` and the heartbeat code decide when the clocks are read.
 
 use dcache_keyspace::UnixTime;
 use dcache_protocol::NodeId;

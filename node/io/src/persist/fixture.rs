@@ -69,7 +69,7 @@ pub fn open(disk: Option<Arc<FlakyDisk>>, dir: &Path, count: u64, metadata: &Met
         core.saves().stand_in_for_redis(Some(SaveSettings { interval_ms, ..SaveSettings::default() }));
     }
 
-    let disk = disk.unwrap_or_else(|| Arc::new(LocalDisk));
+    let disk: Arc<dyn Disk> = if let Some(flaky) = disk { flaky } else { Arc::new(LocalDisk) };
     Store::open_on(disk, core, dir, NodeId(1), &[]).expect("the store opens")
 }
 
