@@ -284,10 +284,10 @@ mod tests {
         assert_eq!(
             chosen(&[choice("n1", None), choice("n2", Some(1_000))]),
             [
-                "  auto         lhd on n1 since startup",
-                "               it misses 0.2, lru 0.3",
-                "  auto         lhd on n2 since 1970-01-01T00:00:01.000Z",
-                "               it misses 0.2, lru 0.3",
+                "  auto                    lhd on n1 since startup",
+                "                          it misses 0.2, lru 0.3",
+                "  auto                    lhd on n2 since 1970-01-01T00:00:01.000Z",
+                "                          it misses 0.2, lru 0.3",
             ]
         );
     }
