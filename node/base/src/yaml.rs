@@ -185,8 +185,9 @@ fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
 fn field_with_final_colon(line: &str) -> Option<&str> {
     let code = line.split(" #").next()?;
 
-    code.split(['{', '}', ',']).find_map(|entry| {
-        let (name, value) = entry.split_once(": ")?;
+    code.split(['}', ',']).find_map(|entry| {
+        let (before, value) = entry.trim_end().rsplit_once(": ")?;
+        let name = before.rsplit('{').next()?;
         let value = value.trim();
         let is_unquoted = !value.starts_with(['"', '\'']);
         (is_unquoted && value.ends_with(':')).then(|| name.trim_start_matches([' ', '-']))
@@ -327,6 +328,7 @@ mod tests {
         }
 
         assert!(refusal("{name: session:, weight: 1}").message.contains("`name` ends with a colon"));
+        assert!(!refusal("join: [product:{id}]").message.contains("ends with a colon"));
         assert_eq!(read("name: 'session:'").expect("quoted").name, "session:");
     }
 
