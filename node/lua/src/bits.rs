@@ -35,6 +35,7 @@ type Shift = fn(u32, u32) -> u32;
 /// Creates the `bit` table.
 pub fn library(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
+
     let one = |name: &'static str, run: fn(u32) -> u32| -> Result<()> {
         let function = lua.create_function(move |lua, args: MultiValue| result(run(bits(lua, &args, 0, name)?)))?;
         table.raw_set(name, function)
@@ -42,6 +43,7 @@ pub fn library(lua: &Lua) -> Result<Table> {
     one("tobit", |bits| bits)?;
     one("bnot", |bits| !bits)?;
     one("bswap", u32::swap_bytes)?;
+
     let folds: [(&'static str, Fold); 3] = [("band", |a, b| a & b), ("bor", |a, b| a | b), ("bxor", |a, b| a ^ b)];
     for (name, run) in folds {
         let function = lua.create_function(move |lua, args: MultiValue| {
@@ -53,6 +55,7 @@ pub fn library(lua: &Lua) -> Result<Table> {
         })?;
         table.raw_set(name, function)?;
     }
+
     let shifts: [(&'static str, Shift); 5] = [
         ("lshift", |bits, by| bits << by),
         ("rshift", |bits, by| bits >> by),

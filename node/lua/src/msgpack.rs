@@ -15,6 +15,7 @@ const DECODE_DEPTH_MAX: usize = 1000;
 /// Creates the `cmsgpack` table.
 pub fn library(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
+
     let pack = lua.create_function(|lua, args: MultiValue| {
         if args.is_empty() {
             return Err(argument_error(lua, 0, "pack", "MessagePack pack needs input."));
@@ -24,6 +25,7 @@ pub fn library(lua: &Lua) -> Result<Table> {
         lua.create_string(out)
     })?;
     table.raw_set("pack", pack)?;
+
     table.raw_set(
         "unpack",
         lua.create_function(|lua, args: MultiValue| {
@@ -31,6 +33,7 @@ pub fn library(lua: &Lua) -> Result<Table> {
             heap::decode(lua, &text, || unpack(lua, &text, 0, 0, true))
         })?,
     )?;
+
     table.raw_set(
         "unpack_one",
         lua.create_function(|lua, args: MultiValue| {
@@ -39,6 +42,7 @@ pub fn library(lua: &Lua) -> Result<Table> {
             unpack(lua, &text, 1, offset, false)
         })?,
     )?;
+
     table.raw_set(
         "unpack_limit",
         lua.create_function(|lua, args: MultiValue| {

@@ -84,7 +84,7 @@ impl Guard<'_> {
     }
 
     /// Returns whether [`Guard::discard_late_fill`] would remove a value with the guard's tags, which the caller must then
-    /// not write. Only a late fill answers its miss here, so the caller still checks a value that it goes on to write.
+    /// not write. Only a late fill answers its miss here, so the caller still checks any value that it then writes.
     pub fn refuse_late_fill(&mut self, fill: &Fill<'_>, has_expiry: bool) -> bool {
         let Fill { database, key, namespace, .. } = *fill;
         let given = if let Tagging::As(tags) = &self.tagging { tags.clone() } else { Vec::new() };

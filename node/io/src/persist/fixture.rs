@@ -35,7 +35,8 @@ pub fn start_on(
     persist: Persist,
     consistency: Consistency,
 ) -> (Arc<Store>, Metadata) {
-    let (id, incarnation) = (NodeId(1), Incarnation(count));
+    let id = NodeId(1);
+    let incarnation = Incarnation(count);
     let mut metadata = Metadata::standalone(NodeRecord::new(id, incarnation, "n1"));
     for spec in metadata.namespaces.values_mut() {
         (spec.persist, spec.consistency) = (Some(persist), consistency);
@@ -75,7 +76,10 @@ pub fn open(disk: Option<Arc<FlakyDisk>>, dir: &Path, count: u64, metadata: &Met
 
 /// Completes recovery, and then runs an inline request.
 pub fn serve(store: &Store, metadata: &Metadata, request: &str) -> String {
-    let (core, mut metadata, mut reply) = (&store.core, metadata.clone(), Vec::new());
+    let core = &store.core;
+    let mut metadata = metadata.clone();
+    let mut reply = Vec::new();
+
     if let Some(command) = store.step(&metadata) {
         metadata.apply(&command, 0).expect("the change is valid");
         core.publish(Arc::new(metadata), None);

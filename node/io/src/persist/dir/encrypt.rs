@@ -1,8 +1,8 @@
 //! Encrypts the files that were written before the node had a data key.
 //!
 //! Each file is replaced by an encrypted one that reads the same: it has the same intact frames, and then fails in the
-//! same way if the original was damaged. The bytes behind the damage may be the last copy of some keys, so the whole
-//! original is first preserved beside it, as `NAME.RANDOM.enc`:
+//! same way if the original was damaged. The bytes behind the damage may hold keys that exist nowhere else, so the
+//! whole original is first preserved beside it, as `NAME.RANDOM.enc`:
 //!
 //! ```text
 //! "dcache-encrypted 1\n" │ the salt, as 64 hex digits │ frames: u32 length │ u32 crc32 │ up to 1 MiB of the original
