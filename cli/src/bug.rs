@@ -4,8 +4,9 @@
 //! from the command line, because arguments may contain user data. In a node, a panic in one thread does not stop the
 //! other threads, and only the first panic writes a report.
 
-use dcache_app::auth::profile::{state_dir, write_private};
+use dcache_app::auth::profile::state_dir;
 use dcache_app::output::write_panic_message;
+use dcache_base::new_file::write_private;
 use std::backtrace::Backtrace;
 use std::panic::PanicHookInfo;
 use std::path::PathBuf;

@@ -7,6 +7,7 @@ use crate::auth::login::spoken;
 use crate::auth::profile::{Profiles, Target, state_dir};
 use crate::flags::Global;
 use clap_complete::engine::CompletionCandidate;
+use dcache_base::new_file::write_private;
 use dcache_client::{Data, Value};
 use dcache_protocol::operation::OperationStatus;
 use dcache_protocol::size::parse_duration_ms;
@@ -188,7 +189,7 @@ fn names() -> CompletionNames {
         && let Ok(text) = serde_json::to_vec(names)
     {
         // Ignore errors. Without the cache file, the next completion queries the cluster again.
-        let _ = crate::auth::profile::write_private(path, &text);
+        let _ = write_private(path, &text);
     }
 
     fetched.unwrap_or_default()

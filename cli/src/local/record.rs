@@ -9,6 +9,7 @@ use clap_complete::engine::CompletionCandidate;
 use dcache_app::auth::profile::{self, Profiles};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
+use dcache_base::new_file::write_private;
 use dcache_node::config::data_dir::Identity;
 use dcache_protocol::FailureTimeout;
 use dcache_protocol::control::{ClusterSpec, ClusterSpecNode, NodeStatus, default_replicas, rebuild_after_default};
@@ -160,7 +161,7 @@ impl LocalCluster {
     pub fn save(&self) -> Result<()> {
         let path = LocalCluster::dir(&self.name)?.join("cluster.json");
         let bytes = serde_json::to_vec_pretty(self).context("cannot serialize the local cluster's record")?;
-        profile::write_private(&path, &bytes).with_context(|| format!("cannot write {}", path.display()))?;
+        write_private(&path, &bytes).with_context(|| format!("cannot write {}", path.display()))?;
         Ok(())
     }
 

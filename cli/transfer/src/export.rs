@@ -14,6 +14,7 @@ use dcache_app::gateway::glob_of_prefix;
 use dcache_app::output::{Style, TransferProgress, clean, paint};
 use dcache_app::signals::CliSignals;
 use dcache_app::{App, is_describing};
+use dcache_base::new_file::NewFile;
 use dcache_node::SavedKeys;
 use dcache_protocol::size::format_size;
 use dcache_protocol::text::counted;
@@ -26,6 +27,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// Maximum number of attempts. The export restarts if a partition's primary changes while it runs.
@@ -122,7 +124,7 @@ async fn write(app: &App, args: &Args) -> Result<Exit> {
 async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
     if let Some(dir) = &args.data_dir {
         let (mut gateway, source) = open_directory(app, args, dir).await?;
-        let mut file = NewFile::create(path).map_err(|error| unwritable(path, &error))?;
+        let mut file = ExportFile::create(path).map_err(|error| unwritable(path, &error))?;
         let report = fill(app, args, &mut gateway, &source, &mut file).await?;
         return finish(app, args, path, file, &report);
     }
@@ -132,7 +134,7 @@ async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
     for _ in 0..TRIES {
         let before = gateway.primaries().await?;
         let level = gateway.level().await?;
-        let mut file = NewFile::create(path).map_err(|error| unwritable(path, &error))?;
+        let mut file = ExportFile::create(path).map_err(|error| unwritable(path, &error))?;
         let report = fill(app, args, &mut gateway, &source, &mut file).await?;
         if gateway.primaries().await? != before {
             app.out.status("partitions moved during the export, so keys may be missing; restarting the export");
@@ -152,8 +154,8 @@ async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
 }
 
 /// Puts the complete file in its place, and reports the result.
-fn finish(app: &App, args: &Args, path: &Path, file: NewFile, report: &ExportReport<'_>) -> Result<Exit> {
-    file.finish().map_err(|error| unwritable(path, &error))?;
+fn finish(app: &App, args: &Args, path: &Path, file: ExportFile, report: &ExportReport<'_>) -> Result<Exit> {
+    file.new_file.finish().map_err(|error| unwritable(path, &error))?;
 
     if target(args).0 == path {
         print(app, report)?;
@@ -207,7 +209,7 @@ async fn fill<'a>(
     args: &Args,
     gateway: &mut GatewayClient,
     source: &ExportSource,
-    file: &mut NewFile,
+    file: &mut ExportFile,
 ) -> Result<ExportReport<'a>> {
     let (path, format) = target(args);
     let mut rows = format.map(RowWriter::new);
@@ -294,48 +296,24 @@ fn unwritable(path: &Path, error: &io::Error) -> CliError {
     CliError::failed(format!("cannot write {}", path.display())).why(error)
 }
 
-/// An output file that keeps a temporary name until it is complete. An unfinished file is removed on drop.
-struct NewFile {
-    path: PathBuf,
-    temporary: PathBuf,
-    file: File,
+/// The output file, and the number of bytes written to it.
+struct ExportFile {
+    new_file: NewFile,
     bytes: u64,
 }
 
-impl NewFile {
-    fn create(path: &Path) -> io::Result<NewFile> {
-        if path.file_name().is_none() || path.is_dir() {
-            return Err(io::Error::new(io::ErrorKind::IsADirectory, "it is a directory"));
-        }
-        let mut temporary = path.as_os_str().to_owned();
-        temporary.push(format!(".{}.tmp", std::process::id()));
-        let temporary = PathBuf::from(temporary);
-        let file = File::create(&temporary)?;
-        Ok(NewFile { path: path.into(), temporary, file, bytes: 0 })
+impl ExportFile {
+    fn create(path: &Path) -> io::Result<ExportFile> {
+        Ok(ExportFile { new_file: NewFile::create(path, 0o666)?, bytes: 0 })
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.bytes += bytes.len() as u64;
-        self.file.write_all(bytes)
+        self.new_file.file().write_all(bytes)
     }
 
     fn replace_head(&mut self, head: Option<Vec<u8>>) -> io::Result<()> {
         let Some(head) = head else { return Ok(()) };
-        self.file.seek(SeekFrom::Start(0))?;
-        self.file.write_all(&head)
-    }
-
-    fn finish(self) -> io::Result<()> {
-        self.file.sync_all()?;
-        fs::rename(&self.temporary, &self.path)?;
-        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(dir)?.sync_all()
-    }
-}
-
-impl Drop for NewFile {
-    fn drop(&mut self) {
-        // The temporary file no longer exists if `finish` has renamed it.
-        let _ = fs::remove_file(&self.temporary);
+        self.new_file.file().write_all_at(&head, 0)
     }
 }

@@ -1,9 +1,11 @@
-//! The files and paths that both the server and the CLI read.
+//! The files and paths that both the server and the CLI use.
 //!
 //! ```text
 //! yaml           configuration files, with errors that point at the line
 //! password       password files
 //! text           the one decoder of text files and request bodies
+//! disk           the file system as a trait, and durable replacement of files
+//! new_file       output files at a path that the user chose
 //! account_token  the location of the tokens that an account's nodes save
 //! paths, xdg     paths that an operator typed, and the base directories
 //! error          configuration errors
@@ -12,7 +14,9 @@
 #![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
 
 pub mod account_token;
+pub mod disk;
 pub mod error;
+pub mod new_file;
 pub mod password;
 pub mod paths;
 pub mod text;

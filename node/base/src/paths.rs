@@ -35,3 +35,8 @@ pub fn check_writable(dir: &Path) -> io::Result<()> {
     }
     Ok(rustix::fs::access(existing, Access::WRITE_OK | Access::EXEC_OK)?)
 }
+
+/// Returns the directory that contains `path`, which is `.` for a bare file name.
+pub fn parent_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}

@@ -19,7 +19,6 @@
 mod checkpoint;
 mod damaged;
 pub mod dir;
-pub mod disk;
 mod dump;
 mod empty;
 mod file;
@@ -52,6 +51,7 @@ pub use write_log::{run_log, run_log_sync};
 
 use checkpoint::UnsavedFlushes;
 use damaged::DamagedFile;
+use dcache_base::disk::{Disk, LocalDisk};
 use dcache_cluster::disk_recovery::{FileState, StoredPartition};
 use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::{Command, Metadata};
@@ -61,7 +61,6 @@ use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::{LEVEL, NodeId, PartitionId};
 use dcache_replication::FoundFile;
 use dir::StoreDir;
-use disk::{Disk, LocalDisk};
 use empty::EmptyRecords;
 use file::{FileHead, FileSummary};
 use invalidation_log::InvalidationLog;

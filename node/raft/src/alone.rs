@@ -6,7 +6,7 @@
 //! node learning of it. Entries that only the lost nodes had are lost. If those nodes return, their logs compare as
 //! older.
 
-use super::disk::Disk;
+use super::directory::LogDirectory;
 use super::state_machine::StateMachine;
 use super::store::LogStore;
 use super::wal::StoreError;
@@ -22,14 +22,14 @@ const AHEAD: u64 = 1_000_000;
 
 /// Rewrites the log on `disk` so that `me` is the only voter, and returns the resulting metadata. The log must not be
 /// open.
-pub fn vote_alone(disk: Arc<dyn Disk>, me: NodeId) -> Result<Arc<Metadata>, StoreError> {
-    let store = LogStore::open(disk.clone())?;
-    let state = StateMachine::open(disk.clone())?;
+pub fn vote_alone(dir: LogDirectory, me: NodeId) -> Result<Arc<Metadata>, StoreError> {
+    let store = LogStore::open(dir.clone())?;
+    let state = StateMachine::open(dir.clone())?;
     let entries = store.entries();
     let last = entries.last().map(|entry| entry.log_id).max(state.applied());
     let term = store.vote().map_or(0, |vote| vote.leader_id().get_term()) + AHEAD;
     let at = LogId::new(CommittedLeaderId::new(term, me.0), last.map_or(0, |last| last.index) + AHEAD);
-    let failed = |error| StoreError::io(&disk.path(""))(error);
+    let failed = |error| StoreError::io(&dir.path(""))(error);
     // Write the snapshot first, because a log that starts after the newest snapshot cannot be opened.
     let metadata = state.write_alone(entries, at, me.0).map_err(failed)?;
     store.begin_after(at, Vote::new(term, me.0)).map_err(failed)?;

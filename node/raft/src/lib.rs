@@ -9,7 +9,7 @@
 //! propose ──► openraft ──► network.rs ──► Transport ──► another node's `handle`
 //!                │
 //!                ├── vote_lease.rs     time since a leader was last confirmed, carried in votes
-//!                ├── disk.rs           file access
+//!                ├── directory.rs      file access
 //!                ├── alone.rs          recovery from the permanent loss of a quorum
 //!                ├── store.rs          the vote and the entries, in a write-ahead log (wal.rs)
 //!                └── state_machine.rs  Metadata and its snapshots ──► committed
@@ -22,7 +22,7 @@
 #![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
 
 mod alone;
-mod disk;
+mod directory;
 mod election;
 mod network;
 pub mod runtime;
@@ -32,7 +32,7 @@ mod vote_lease;
 mod wal;
 
 pub use alone::vote_alone;
-pub use disk::{Disk, LogDirectory};
+pub use directory::LogDirectory;
 pub use network::{Transport, TransportError};
 pub use wal::StoreError;
 
@@ -122,8 +122,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 pub struct LogOptions {
     /// This node's ID.
     pub id: NodeId,
-    /// The log's storage. Only one process may use it at a time.
-    pub disk: Arc<dyn Disk>,
+    /// The log's files.
+    pub dir: LogDirectory,
     /// The transport for messages to other nodes.
     pub transport: Arc<dyn Transport>,
     /// A function that returns the current time in Unix milliseconds.
@@ -236,14 +236,14 @@ type LeaderContact = Option<(NodeId, Instant)>;
 impl MetadataLog {
     /// Opens the log and restores its state from disk. Must be called on the runtime that will run the log.
     pub async fn open(options: LogOptions) -> Result<MetadataLog, OpenError> {
-        let LogOptions { id, disk, transport, unix_ms, had_write_failure, failure_timeout } = options;
-        let store = LogStore::open(disk.clone())?.awaiting_snapshots();
+        let LogOptions { id, dir, transport, unix_ms, had_write_failure, failure_timeout } = options;
+        let store = LogStore::open(dir.clone())?.awaiting_snapshots();
         if had_write_failure {
-            store.rewrite().map_err(StoreError::io(&disk.path("log")))?;
+            store.rewrite().map_err(StoreError::io(&dir.path("log")))?;
         }
-        let state = StateMachine::open(disk.clone())?;
+        let state = StateMachine::open(dir.clone())?;
         if let Some(purged) = store.purged().filter(|purged| Some(*purged) > state.applied()) {
-            return Err(OpenError::NoSnapshot { dir: disk.path(""), purged: purged.index });
+            return Err(OpenError::NoSnapshot { dir: dir.path(""), purged: purged.index });
         }
 
         let config = Config {

@@ -5,7 +5,7 @@
 //! older one, so a node can survive losing the newest. On restart, the newest readable snapshot is loaded and the log
 //! is replayed on top of it.
 
-use super::disk::{self, Disk};
+use super::directory::LogDirectory;
 use super::wal::{StoreError, crc32};
 use super::{Applied, LogId, LogMembership, RaftEntry, RaftId, RaftNode, Stamped, StorageError, TypeConfig};
 use dcache_cluster::metadata::Metadata;
@@ -67,10 +67,10 @@ impl AppliedState {
 
 impl StateMachine {
     /// Loads the newest readable snapshot, or starts empty if there is none.
-    pub fn open(disk: Arc<dyn Disk>) -> Result<StateMachine, StoreError> {
+    pub fn open(dir: LogDirectory) -> Result<StateMachine, StoreError> {
         let empty =
             AppliedState { applied: None, membership: LogMembership::default(), metadata: Arc::new(Metadata::empty()) };
-        let (snapshots, state) = Snapshots::open(disk.clone()).map_err(StoreError::io(&disk.path("")))?;
+        let (snapshots, state) = Snapshots::open(dir.clone()).map_err(StoreError::io(&dir.path("")))?;
         let state = state.unwrap_or(empty);
         let published = watch::channel(state.metadata.clone()).0;
         Ok(StateMachine { inner: Arc::new(Mutex::new(Inner { state, published, snapshots })) })
@@ -97,7 +97,7 @@ impl StateMachine {
         Arc::make_mut(&mut inner.state.metadata).epoch.0 += EPOCHS_AHEAD;
 
         let json = serde_json::to_vec(&inner.state)?;
-        Snapshots::write(&*inner.snapshots.disk, at.index, &json)?;
+        Snapshots::write(&inner.snapshots.dir, at.index, &json)?;
         Ok(inner.state.metadata.clone())
     }
 
@@ -110,27 +110,27 @@ impl StateMachine {
 /// The snapshot files on disk.
 #[derive(Clone, Debug)]
 pub struct Snapshots {
-    disk: Arc<dyn Disk>,
+    dir: LogDirectory,
     /// The newest snapshot's metadata and JSON.
     newest: Option<(SnapshotMeta, Arc<Vec<u8>>)>,
 }
 
 impl Snapshots {
-    fn open(disk: Arc<dyn Disk>) -> io::Result<(Snapshots, Option<AppliedState>)> {
-        for name in Snapshots::names(&*disk)?.into_iter().rev() {
-            match Snapshots::read(&*disk, &name) {
+    fn open(dir: LogDirectory) -> io::Result<(Snapshots, Option<AppliedState>)> {
+        for name in Snapshots::names(&dir)?.into_iter().rev() {
+            match Snapshots::read(&dir, &name) {
                 Ok((state, json)) => {
                     let newest = Some((state.meta(), Arc::new(json)));
-                    return Ok((Snapshots { disk, newest }, Some(state)));
+                    return Ok((Snapshots { dir, newest }, Some(state)));
                 }
-                Err(why) => tracing::error!(path = %disk.path(&name).display(), "cannot read snapshot: {why}"),
+                Err(why) => tracing::error!(path = %dir.path(&name).display(), "cannot read snapshot: {why}"),
             }
         }
-        Ok((Snapshots { disk, newest: None }, None))
+        Ok((Snapshots { dir, newest: None }, None))
     }
 
-    fn read(disk: &dyn Disk, name: &str) -> Result<(AppliedState, Vec<u8>), String> {
-        let mut bytes = disk.read(name).map_err(|error| error.to_string())?.ok_or("the file no longer exists")?;
+    fn read(dir: &LogDirectory, name: &str) -> Result<(AppliedState, Vec<u8>), String> {
+        let mut bytes = dir.read(name).map_err(|error| error.to_string())?.ok_or("the file no longer exists")?;
         let end = bytes.iter().position(|byte| *byte == b'\n').ok_or("missing header line")?;
         let json = bytes.split_off(end + 1);
         if bytes != header(&json).as_bytes() {
@@ -140,27 +140,27 @@ impl Snapshots {
     }
 
     /// Returns the index of the last entry covered by the newest snapshot on disk.
-    pub fn newest_index(disk: &dyn Disk) -> io::Result<Option<u64>> {
-        let newest = Snapshots::names(disk)?.pop();
+    pub fn newest_index(dir: &LogDirectory) -> io::Result<Option<u64>> {
+        let newest = Snapshots::names(dir)?.pop();
         Ok(newest.and_then(|name| name.strip_prefix("snapshot-")?.parse().ok()))
     }
 
     /// Returns the snapshot file names, oldest first. Indexes are zero-padded, so the names sort in numeric order.
-    fn names(disk: &dyn Disk) -> io::Result<Vec<String>> {
+    fn names(dir: &LogDirectory) -> io::Result<Vec<String>> {
         let is_snapshot = |name: &String| {
             let digits = name.strip_prefix("snapshot-").unwrap_or_default();
             digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit())
         };
-        let mut names: Vec<String> = disk.names()?.into_iter().filter(is_snapshot).collect();
+        let mut names: Vec<String> = dir.names()?.into_iter().filter(is_snapshot).collect();
         names.sort();
         Ok(names)
     }
 
     /// Writes a snapshot and deletes old ones. May block.
-    fn write(disk: &dyn Disk, index: u64, json: &[u8]) -> io::Result<()> {
-        disk.replace(&format!("snapshot-{index:020}"), &[header(json).as_bytes(), json])?;
-        let names = Snapshots::names(disk)?;
-        names.iter().take(names.len().saturating_sub(SNAPSHOTS_KEPT)).try_for_each(|name| disk.remove(name))
+    fn write(dir: &LogDirectory, index: u64, json: &[u8]) -> io::Result<()> {
+        dir.replace(&format!("snapshot-{index:020}"), &[header(json).as_bytes(), json].concat())?;
+        let names = Snapshots::names(dir)?;
+        names.iter().take(names.len().saturating_sub(SNAPSHOTS_KEPT)).try_for_each(|name| dir.remove(name))
     }
 }
 
@@ -172,11 +172,11 @@ impl StateMachine {
     /// Writes a snapshot durably. It becomes the one sent to other nodes, unless a newer one exists.
     async fn keep(&self, meta: SnapshotMeta, json: Vec<u8>) -> io::Result<()> {
         let json = Arc::new(json);
-        let disk = self.inner.lock().snapshots.disk.clone();
+        let dir = self.inner.lock().snapshots.dir.clone();
         let content = json.clone();
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        let file = disk.clone();
-        disk::on(&disk, move || Snapshots::write(&*file, index, &content)).await?;
+        let file = dir.clone();
+        dir.run(move || Snapshots::write(&file, index, &content)).await?;
 
         let newest = &mut self.inner.lock().snapshots.newest;
         if newest.as_ref().is_none_or(|(newest, _)| newest.last_log_id <= meta.last_log_id) {
@@ -277,7 +277,6 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
 #[cfg(test)]
 mod tests {
-    use super::super::disk::LogDirectory;
     use super::*;
     use dcache_cluster::metadata::Command;
     use dcache_protocol::{Epoch, Match, NamespaceSpec};
@@ -298,7 +297,7 @@ mod tests {
         tokio::runtime::Builder::new_current_thread().build().expect("runtime").block_on(test);
     }
 
-    fn files(dir: &Path) -> Arc<dyn Disk> {
+    fn files(dir: &Path) -> LogDirectory {
         LogDirectory::open(dir).expect("opens")
     }
 

@@ -11,7 +11,7 @@
 //! rewrites the log without the purged entries. Files are written on tokio's blocking threads, so a slow disk delays
 //! the log but not other tasks on its runtime. Snapshots are in `state_machine.rs`.
 
-use super::disk::{self, Disk};
+use super::directory::LogDirectory;
 use super::state_machine::Snapshots;
 use super::wal::{StoreError, Wal, crc32};
 use super::{LogId, RaftEntry, StorageError, TypeConfig, Vote};
@@ -53,7 +53,7 @@ pub struct LogStore {
     /// LOCK: held for a single write. Once the log is running, it is taken only on blocking threads and never together
     /// with `content`.
     wal: Arc<Mutex<Wal>>,
-    disk: Arc<dyn Disk>,
+    dir: LogDirectory,
     /// Whether a purge waits until a snapshot that covers the purged entries is on disk.
     awaits_snapshots: bool,
 }
@@ -73,19 +73,19 @@ struct Content {
 
 impl LogStore {
     /// Opens the log, creating it if necessary.
-    pub fn open(disk: Arc<dyn Disk>) -> Result<LogStore, StoreError> {
+    pub fn open(dir: LogDirectory) -> Result<LogStore, StoreError> {
         let mut content = Content::default();
-        let wal = Wal::open(disk.clone(), LOG, |body| {
+        let wal = Wal::open(dir.clone(), LOG, |body| {
             let record: LogRecord = serde_json::from_slice(body).map_err(|error| error.to_string())?;
             content.change(record)
         })?;
 
-        let hint = disk.read(HINT).map_err(StoreError::io(&disk.path(HINT)))?.unwrap_or_default();
+        let hint = dir.read(HINT).map_err(StoreError::io(&dir.path(HINT)))?.unwrap_or_default();
         content.committed = read_hint(&hint).filter(|committed| Some(committed.index) <= content.last_index());
 
         let content = Arc::new(Mutex::new(content));
         let wal = Arc::new(Mutex::new(wal));
-        Ok(LogStore { content, wal, disk, awaits_snapshots: false })
+        Ok(LogStore { content, wal, dir, awaits_snapshots: false })
     }
 
     /// Makes purges wait for their snapshot, which must be stored on the same disk.
@@ -106,7 +106,7 @@ impl LogStore {
         let content = Content { vote: Some(vote), purged: Some(purged), ..Content::default() };
         self.replace(&content)?;
         *self.content.lock() = content;
-        write_hint(&*self.disk, None)
+        write_hint(&self.dir, None)
     }
 
     fn replace(&self, content: &Content) -> io::Result<()> {
@@ -125,7 +125,7 @@ impl LogStore {
 
     async fn until_snapshot(&self, index: u64) -> io::Result<()> {
         let until = Instant::now() + SNAPSHOT_TIMEOUT;
-        while self.on_disk(|store| Snapshots::newest_index(&*store.disk)).await? < Some(index) {
+        while self.on_disk(|store| Snapshots::newest_index(&store.dir)).await? < Some(index) {
             if Instant::now() >= until {
                 return Err(io::Error::other(format!("timed out waiting for a snapshot that covers entry {index}")));
             }
@@ -156,7 +156,7 @@ impl LogStore {
         write: impl FnOnce(&LogStore) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let store = self.clone();
-        disk::on(&self.disk, move || write(&store)).await
+        self.dir.run(move || write(&store)).await
     }
 }
 
@@ -201,13 +201,13 @@ impl Content {
     }
 }
 
-fn write_hint(disk: &dyn Disk, committed: Option<LogId>) -> io::Result<()> {
+fn write_hint(dir: &LogDirectory, committed: Option<LogId>) -> io::Result<()> {
     let mut bytes = vec![0; 4];
     serde_json::to_writer(&mut bytes, &committed)?;
     bytes.resize(HINT_BYTES, b' ');
     let sum = crc32(&bytes[4..]).to_le_bytes();
     bytes[..4].copy_from_slice(&sum);
-    disk.overwrite(HINT, &bytes)
+    dir.overwrite(HINT, &bytes)
 }
 
 /// Parses the commit hint. Returns `None` if it is missing or torn, in which case the leader supplies the commit
@@ -249,7 +249,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        let saved = self.on_disk(move |store| write_hint(&*store.disk, committed)).await;
+        let saved = self.on_disk(move |store| write_hint(&store.dir, committed)).await;
         saved.map_err(|error| StorageIOError::write(&error))?;
         self.content.lock().committed = committed;
         Ok(())
@@ -295,7 +295,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
 #[cfg(test)]
 mod tests {
-    use super::super::disk::LogDirectory;
     use super::*;
     use openraft::storage::RaftLogStorageExt;
     use openraft::{CommittedLeaderId, EntryPayload};
@@ -370,9 +369,9 @@ mod tests {
             store.save_committed(Some(id(5))).await.expect("saves");
             assert_eq!(open(&dir).read_committed().await.expect("reads"), None);
             store.save_committed(Some(id(1))).await.expect("saves");
-            let mut torn = store.disk.read(HINT).expect("reads").expect("hint exists");
+            let mut torn = store.dir.read(HINT).expect("reads").expect("hint exists");
             torn[40] = b'9';
-            store.disk.overwrite(HINT, &torn).expect("writes");
+            store.dir.overwrite(HINT, &torn).expect("writes");
             assert_eq!(open(&dir).read_committed().await.expect("reads"), None);
         });
     }

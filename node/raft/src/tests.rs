@@ -1,13 +1,14 @@
 //! Tests of the metadata log: openraft's storage test suite, and multi-node clusters over an in-process transport.
 
 use super::*;
+use dcache_base::disk::{Disk, FileWriter, LocalDisk, ReadableFile, WritableFile};
 use dcache_cluster::placement::{Assignment, Candidate, place};
 use dcache_protocol::control::ClusterSpec;
 use dcache_protocol::{Addresses, Incarnation, Match, NamespaceSpec, NodeRecord};
 use openraft::testing::{StoreBuilder, Suite};
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tempfile::TempDir;
@@ -92,62 +93,88 @@ impl Transport for TestTransport {
     }
 }
 
-fn files(dir: &Path) -> Arc<dyn Disk> {
+fn files(dir: &Path) -> LogDirectory {
     LogDirectory::open(dir).expect("opens")
 }
 
-/// A disk that can simulate being full. While it is full, replacing a file fails, and an append writes half its data
-/// and fails.
+/// A disk that can simulate being full. While it is full, an append writes half its data and fails.
 #[derive(Debug)]
-struct Full {
-    files: Arc<LogDirectory>,
+struct Full(Arc<AtomicBool>);
+
+#[derive(Debug)]
+struct FullFile {
+    file: FileWriter,
     is_full: Arc<AtomicBool>,
 }
 
 impl Full {
-    fn check(&self) -> io::Result<()> {
-        if self.is_full.load(Relaxed) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    fn wrap(&self, file: FileWriter) -> FileWriter {
+        FileWriter(Arc::new(FullFile { file, is_full: self.0.clone() }))
     }
 }
 
 impl Disk for Full {
-    fn path(&self, name: &str) -> PathBuf {
-        self.files.path(name)
+    fn create(&self, path: &Path) -> io::Result<FileWriter> {
+        Ok(self.wrap(LocalDisk.create(path)?))
     }
 
-    fn names(&self) -> io::Result<Vec<String>> {
-        self.files.names()
+    fn reopen(&self, path: &Path, length: u64) -> io::Result<FileWriter> {
+        Ok(self.wrap(LocalDisk.reopen(path, length)?))
     }
 
-    fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        self.files.read(name)
+    fn overwrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        LocalDisk.overwrite(path, bytes)
     }
 
-    fn append(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        self.check()
-            .inspect_err(|_| self.files.append(name, &bytes[..bytes.len() / 2]).expect("partial write succeeds"))?;
-        self.files.append(name, bytes)
+    fn open(&self, path: &Path) -> io::Result<Box<dyn ReadableFile>> {
+        LocalDisk.open(path)
     }
 
-    fn truncate(&self, name: &str, length: u64) -> io::Result<()> {
-        self.files.truncate(name, length)
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        LocalDisk.list(dir)
     }
 
-    fn replace(&self, name: &str, parts: &[&[u8]]) -> io::Result<()> {
-        self.check()?;
-        self.files.replace(name, parts)
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        LocalDisk.create_dir_all(dir)
     }
 
-    fn overwrite(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        self.files.overwrite(name, bytes)
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        LocalDisk.rename(from, to)
     }
 
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.files.remove(name)
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        LocalDisk.remove_file(path)
     }
 
-    fn is_slow(&self) -> bool {
-        self.files.is_slow()
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        LocalDisk.remove_dir_all(dir)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        LocalDisk.sync_dir(dir)
+    }
+
+    fn sync_file(&self, path: &Path) -> io::Result<()> {
+        LocalDisk.sync_file(path)
+    }
+
+    fn space(&self, dir: &Path) -> Option<(u64, u64)> {
+        LocalDisk.space(dir)
+    }
+}
+
+impl WritableFile for FullFile {
+    fn append(&self, bytes: &[u8]) -> io::Result<()> {
+        if !self.is_full.load(Relaxed) {
+            return self.file.0.append(bytes);
+        }
+
+        self.file.0.append(&bytes[..bytes.len() / 2])?;
+        Err(io::ErrorKind::StorageFull.into())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.file.sync()
     }
 }
 
@@ -190,11 +217,11 @@ impl Nodes {
 
     async fn open(&self, id: u64) -> Result<MetadataLog, OpenError> {
         let transport = Arc::new(TestTransport { from: NodeId(id), network: self.network.clone() });
-        let files = LogDirectory::open(self.dir(id)).expect("opens");
-        let disk = Arc::new(Full { files, is_full: self.full[&NodeId(id)].clone() });
+        let disk = Arc::new(Full(self.full[&NodeId(id)].clone()));
+        let dir = LogDirectory::open_on(disk, self.dir(id)).expect("opens");
         MetadataLog::open(LogOptions {
             id: NodeId(id),
-            disk,
+            dir,
             transport,
             unix_ms: || 0,
             had_write_failure: true,

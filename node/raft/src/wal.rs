@@ -15,10 +15,10 @@
 //! report success for data that the first one lost (Rebello et al., "Can Applications Recover from fsync Failures?",
 //! USENIX ATC 2020).
 
-use super::disk::Disk;
-use std::io;
+use super::directory::LogDirectory;
+use dcache_base::dir::FileWriter;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 const HEADER: &[u8] = b"dcache-log 1\n";
 
@@ -64,23 +64,24 @@ impl StoreError {
 /// A write-ahead log that is open for appending.
 #[derive(Debug)]
 pub struct Wal {
-    disk: Arc<dyn Disk>,
+    dir: LogDirectory,
     name: &'static str,
-    is_broken: bool,
+    /// The open file, or `None` after a failed write.
+    file: Option<FileWriter>,
 }
 
 impl Wal {
     /// Opens or creates the file, and calls `read` with each record's body in order.
     pub fn open(
-        disk: Arc<dyn Disk>,
+        dir: LogDirectory,
         name: &'static str,
         mut read: impl FnMut(&[u8]) -> Result<(), String>,
     ) -> Result<Wal, StoreError> {
-        let path = disk.path(name);
-        let bytes = match disk.read(name).map_err(StoreError::io(&path))? {
+        let path = dir.path(name);
+        let bytes = match dir.read(name).map_err(StoreError::io(&path))? {
             Some(bytes) => bytes,
             None => {
-                disk.replace(name, &[HEADER]).map_err(StoreError::io(&path))?;
+                dir.replace(name, HEADER).map_err(StoreError::io(&path))?;
                 HEADER.to_vec()
             }
         };
@@ -103,38 +104,44 @@ impl Wal {
             rest = after;
         }
 
+        let file = dir.reopen(name, at).map_err(StoreError::io(&path))?;
         if !rest.is_empty() {
             tracing::warn!(path = %path.display(), bytes = rest.len(), "dropped an incomplete record at the end of the log");
-            disk.truncate(name, at as u64).map_err(StoreError::io(&path))?;
+            file.sync().map_err(StoreError::io(&path))?;
         }
-        Ok(Wal { disk, name, is_broken: false })
+        Ok(Wal { dir, name, file: Some(file) })
     }
 
     /// Appends one record. It is durable when this returns.
     pub fn append(&mut self, body: &[u8]) -> io::Result<()> {
-        self.change(|wal| {
-            let mut record = Vec::with_capacity(HEAD_BYTES + body.len());
-            push(body, &mut record)?;
-            wal.disk.append(wal.name, &record)
-        })
+        let mut file = self.take_file()?;
+
+        let mut record = Vec::with_capacity(HEAD_BYTES + body.len());
+        push(body, &mut record)?;
+        file.write_all(&record)?;
+        file.sync()?;
+
+        self.file = Some(file);
+        Ok(())
     }
 
     /// Atomically replaces the file with one that contains only `bodies`.
     pub fn replace<'a>(&mut self, bodies: impl IntoIterator<Item = &'a [u8]>) -> io::Result<()> {
-        self.change(|wal| {
-            let mut content = HEADER.to_vec();
-            bodies.into_iter().try_for_each(|body| push(body, &mut content))?;
-            wal.disk.replace(wal.name, &[&content])
-        })
+        self.take_file()?;
+
+        let mut content = HEADER.to_vec();
+        for body in bodies {
+            push(body, &mut content)?;
+        }
+        self.dir.replace(self.name, &content)?;
+
+        self.file = Some(self.dir.reopen(self.name, content.len())?);
+        Ok(())
     }
 
-    fn change(&mut self, write: impl FnOnce(&mut Wal) -> io::Result<()>) -> io::Result<()> {
-        if self.is_broken {
-            return Err(io::Error::other("an earlier write to this file failed"));
-        }
-        let result = write(self);
-        self.is_broken = result.is_err();
-        result
+    /// Takes the file for a write, which puts it back only if it succeeds.
+    fn take_file(&mut self) -> io::Result<FileWriter> {
+        self.file.take().ok_or_else(|| io::Error::other("an earlier write to this file failed"))
     }
 }
 
@@ -200,7 +207,6 @@ pub fn crc32(bytes: &[u8]) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::disk::LogDirectory;
     use super::*;
     use std::fs;
 
@@ -215,8 +221,8 @@ mod tests {
     }
 
     fn open(path: &Path, read: impl FnMut(&[u8]) -> Result<(), String>) -> Result<Wal, StoreError> {
-        let disk = LogDirectory::open(path.parent().expect("path has a parent")).expect("opens");
-        Wal::open(disk, "log", read)
+        let dir = LogDirectory::open(path.parent().expect("path has a parent")).expect("opens");
+        Wal::open(dir, "log", read)
     }
 
     /// Writes a log that contains [`BODIES`]. Returns its content and the end offset of each record.

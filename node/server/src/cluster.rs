@@ -277,10 +277,10 @@ impl Cluster {
         let failed = |error: &dyn std::fmt::Display| {
             internal(format!("cannot open the metadata log in {}: {error}", dir.display()))
         };
-        let disk = LogDirectory::open(&dir).map_err(|error| failed(&error))?;
+        let log_dir = LogDirectory::open(&dir).map_err(|error| failed(&error))?;
         let options = LogOptions {
             id: self.shared.id,
-            disk,
+            dir: log_dir,
             transport,
             unix_ms: process::unix_ms,
             had_write_failure,

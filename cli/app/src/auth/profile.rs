@@ -9,6 +9,7 @@ use crate::auth::login::Logins;
 use crate::auth::trust::TrustFiles;
 use crate::error::{CliError, Result};
 use crate::flags::Global;
+use dcache_base::new_file::write_private;
 use dcache_client::Control;
 use dcache_protocol::control::API_VERSION;
 use dcache_protocol::namespace::is_name;
@@ -233,30 +234,6 @@ impl Profiles {
         match &self.current {
             Some(name) => self.named(name, "the selected context"),
             None => Ok(direct(vec![BUILT_IN.into()], BUILT_IN_SOURCE)),
-        }
-    }
-}
-
-/// Atomically writes a file that only its owner can read, using a temporary file in the same directory.
-pub fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let dir = path.parent().unwrap_or(Path::new("."));
-    fs::create_dir_all(dir)?;
-
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(format!(".{}.tmp", std::process::id()));
-    let temporary = PathBuf::from(temporary);
-    let opened = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary);
-    let written = opened.and_then(|mut file: File| {
-        file.write_all(bytes)?;
-        file.sync_all()
-    });
-
-    match written.and_then(|()| fs::rename(&temporary, path)) {
-        Ok(()) => Ok(()),
-        Err(error) => {
-            // Ignore errors, because at worst a temporary file is left behind.
-            let _ = fs::remove_file(&temporary);
-            Err(error)
         }
     }
 }

@@ -3,8 +3,9 @@
 //! They are stored in the state directory, in a file that only the user can read. A token is looked up by the endpoints
 //! that it was created for, regardless of which context lists them.
 
-use crate::auth::profile::{state_dir, write_private};
+use crate::auth::profile::state_dir;
 use crate::error::{CliError, Result};
+use dcache_base::new_file::write_private;
 use dcache_protocol::token::id_in;
 use serde::{Deserialize, Serialize};
 use std::fs;

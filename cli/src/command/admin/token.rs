@@ -1,13 +1,14 @@
 //! `dcache login`, `logout` and `token`: creates, lists and revokes the expiring tokens that the cluster issues.
 
 use crate::args::token::{LoginArgs, TokenCreate, TokenVerb as Verb};
-use dcache_app::auth::profile::{Target, write_private};
+use dcache_app::auth::profile::Target;
 use dcache_app::auth::saved::{SavedLogin, SavedLogins};
 use dcache_app::auth::secret;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
+use dcache_base::new_file::write_private;
 use dcache_client::{Control, Error, Login};
 use dcache_protocol::control::{TokenRequest, TokenStatus};
 use dcache_protocol::time::rfc3339_seconds;

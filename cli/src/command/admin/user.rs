@@ -8,7 +8,6 @@ mod risks;
 
 use super::token;
 use crate::args::user::{UserPasswd, UserSet, UserVerb as Verb};
-use dcache_app::auth::profile::write_private;
 use dcache_app::auth::secret;
 use dcache_app::confirm::Danger;
 use dcache_app::error::{CliError, Result};
@@ -16,6 +15,7 @@ use dcache_app::exit::Exit;
 use dcache_app::flags::Format;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
+use dcache_base::new_file::write_private;
 use dcache_client::{Control, Login};
 use dcache_protocol::control::{UserChange, UserRefusal, UserStatus};
 use dcache_protocol::encoding::to_hex;

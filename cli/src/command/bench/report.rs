@@ -2,10 +2,10 @@
 
 use super::{BenchCounts, BenchPlan};
 use crate::args::bench::Workload;
-use dcache_app::auth::profile::write_private;
 use dcache_app::error::{CliError, Result};
 use dcache_app::output::format_us;
 use dcache_app::output::{Column, Output, Style, Table, clean, paint};
+use dcache_base::new_file::write_private;
 use dcache_protocol::control::Envelope;
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::text::{counted, counted_as};

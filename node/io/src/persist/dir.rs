@@ -16,12 +16,12 @@ mod encrypt;
 mod kept;
 pub(super) mod split;
 
-use super::disk::{Disk, LocalDisk, unless_missing};
 use super::file::{FileHead, FileSummary, PartitionWriter, inspect, inspect_head, is_corrupt, read_from};
 use super::flushed::{FlushedDatabases, Flushes};
 use super::last::{LAST_FILE, Last};
 use super::seal::{KEYS_FILE, SecretKey};
 use super::write_log::manifest::Manifest;
+use dcache_base::disk::{Disk, LocalDisk, unless_missing};
 use dcache_cluster::replication::Position;
 use dcache_protocol::{PartitionId, SlotRange};
 use kept::KeptState;

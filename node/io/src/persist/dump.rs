@@ -2,7 +2,7 @@
 
 use super::Store;
 use super::checkpoint::Occasion;
-use super::disk::WritableFile;
+use dcache_base::disk::WritableFile;
 use dcache_replication::dump::{Dump, DumpStep};
 use std::fs::File;
 use std::io::{self, BufWriter, Write};

@@ -4,7 +4,7 @@
 //! they keep the older files of other nodes from bringing flushed keys back. The file is outside `store/`, which a
 //! flush empties.
 
-use super::disk::Disk;
+use dcache_base::disk::Disk;
 use dcache_cluster::disk_recovery::{FileState, StoredPartition};
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::replication::Position;

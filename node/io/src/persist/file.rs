@@ -10,8 +10,8 @@
 //! footer's term and sequence number. A file without a footer is invalid, because its writer was interrupted. The
 //! header and footer summarise the file without a full read; frame checksums are verified when it is loaded.
 
-use super::disk::{Disk, FileWriter, LocalDisk};
 use super::seal::{SealedFrames, SecretKey};
+use dcache_base::disk::{Disk, FileWriter, LocalDisk};
 use dcache_cluster::failover::Member;
 use dcache_cluster::replication::Position;
 use dcache_protocol::{Incarnation, NodeId, PartitionId};

@@ -1,8 +1,8 @@
 //! A standalone node with a store, and a disk that fails, for tests.
 
-use super::disk::{Disk, FileWriter, LocalDisk, ReadableFile, WritableFile};
 use super::{Store, recover_standalone};
 use crate::sys::process;
+use dcache_base::disk::{Disk, FileWriter, LocalDisk, ReadableFile, WritableFile};
 use dcache_cluster::metadata::Metadata;
 use dcache_core::{Clock, Config, ListenerKind, Node, Session, Step};
 use dcache_protocol::{Consistency, Incarnation, NodeId, NodeRecord, Persist};
@@ -129,6 +129,14 @@ impl Disk for FlakyDisk {
 
         self.files.lock().push(file.clone());
         Ok(FileWriter(file))
+    }
+
+    fn reopen(&self, path: &Path, length: u64) -> io::Result<FileWriter> {
+        LocalDisk.reopen(path, length)
+    }
+
+    fn overwrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        LocalDisk.overwrite(path, bytes)
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn ReadableFile>> {

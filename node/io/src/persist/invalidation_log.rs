@@ -13,8 +13,8 @@
 //! missing records is useless and is removed. So is one whose sync has failed: the system may have dropped the unwritten
 //! pages, and would report a later sync as successful.
 
-use super::disk::{Disk, FileWriter, unless_missing};
 use super::seal::SecretKey;
+use dcache_base::disk::{Disk, FileWriter, unless_missing};
 use parking_lot::Mutex;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -232,8 +232,8 @@ impl InvalidationLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::persist::disk::LocalDisk;
     use crate::persist::fixture::FlakyDisk;
+    use dcache_base::disk::LocalDisk;
     use std::fs;
 
     #[test]

@@ -3,7 +3,7 @@
 //! Recovery renames, deletes and creates files. On this disk, it can run on a directory that must stay as it is, such as
 //! a backup. Existing files are read in place, and new ones are kept in memory.
 
-use super::disk::{Disk, FileWriter, ReadableFile, WritableFile};
+use dcache_base::disk::{Disk, FileWriter, ReadableFile, WritableFile};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -67,6 +67,14 @@ impl Disk for OverlayDisk {
         let file = Arc::new(MemoryFile::default());
         self.entries.lock().insert(path.into(), Entry::Created(file.clone()));
         Ok(FileWriter(file))
+    }
+
+    fn reopen(&self, _: &Path, _: u64) -> io::Result<FileWriter> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn overwrite(&self, _: &Path, _: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn ReadableFile>> {

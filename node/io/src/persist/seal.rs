@@ -9,10 +9,10 @@
 //! from another file is therefore detected. This is the STREAM construction (Hoang, Reyhanitabar, Rogaway, Vizár,
 //! "Online Authenticated-Encryption and its Nonce-Reuse Misuse-Resistance", 2015). `key.rs` obtains the master key.
 
-use super::disk::{Disk, LocalDisk};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, RandomizedNonceKey, UnboundKey};
 use aws_lc_rs::error::Unspecified;
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
+use dcache_base::disk::{Disk, LocalDisk};
 use dcache_protocol::encoding::{from_hex, to_hex};
 use rand::RngCore;
 use serde::{Deserialize, Serialize};
@@ -209,11 +209,6 @@ pub fn kept_key(dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretKey>, 
         false => format!("the files are encrypted with key {}, but the key provided is {given}", file.name),
     });
     key.map(Some)
-}
-
-/// Replaces a file atomically and durably, through a temporary file with the given `extension`.
-pub fn write_whole(path: &Path, extension: &str, bytes: &[u8]) -> io::Result<()> {
-    LocalDisk.replace(path, extension, bytes)
 }
 
 #[cfg(test)]

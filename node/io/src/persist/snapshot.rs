@@ -21,8 +21,9 @@ pub use opened::{Opened, SnapshotError, list};
 use super::Store;
 use super::dir::require_free_space_in;
 use super::file::{PartitionWriter, WrittenTotals};
-use super::seal::{SecretKey, write_whole};
+use super::seal::SecretKey;
 use crate::sys::process;
+use dcache_base::disk::{Disk, LocalDisk};
 use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::{Metadata, OperationStep};
 use dcache_cluster::replication::Position;
@@ -128,7 +129,7 @@ impl Store {
         let mut files = Vec::new();
         let mut done = self.write_missing(&target, memory, &mut files);
         if !files.is_empty() {
-            done = done.and(File::open(dir.join(name)).and_then(|own| own.sync_all()));
+            done = done.and(LocalDisk.sync_dir(&dir.join(name)));
             steps.push(OperationStep::Wrote(files));
         } else if done.is_ok() && should_write_manifest(metadata, snapshot, me.node) && should_continue() {
             done = target.write_manifest(me.node);
@@ -300,7 +301,7 @@ impl RunningSnapshot<'_> {
     /// Writes the manifest. Nodes that share a directory write equivalent manifests, so they may overwrite each other.
     fn write_manifest(&self, me: NodeId) -> io::Result<()> {
         let text = serde_json::to_vec_pretty(&manifest(self.metadata, self.operation, self.snapshot, me))?;
-        write_whole(&self.dir.join(MANIFEST_FILE), &format!("{}.tmp", self.name), &text)
+        LocalDisk.replace(&self.dir.join(MANIFEST_FILE), &format!("{}.tmp", self.name), &text)
     }
 }
 
@@ -314,7 +315,7 @@ fn create_dirs(dir: &Path, own: &Path) -> io::Result<()> {
         return Err(missing_dir(parent));
     }
     DirBuilder::new().recursive(true).mode(0o700).create(own)?;
-    dir.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+    dir.parent().map_or(Ok(()), |parent| LocalDisk.sync_dir(parent))
 }
 
 fn copy_key(keys_file: &Path, own: &Path) -> io::Result<()> {
@@ -322,7 +323,7 @@ fn copy_key(keys_file: &Path, own: &Path) -> io::Result<()> {
     if copy.exists() {
         return Ok(());
     }
-    write_whole(&copy, "tmp", &fs::read(keys_file)?)
+    LocalDisk.replace(&copy, "tmp", &fs::read(keys_file)?)
 }
 
 fn unless_missing(error: io::Error) -> io::Result<()> {

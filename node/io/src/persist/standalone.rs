@@ -6,7 +6,7 @@
 //! only if the writer of the list wrote it at shutdown. A start that fails early leaves the list as it is.
 
 use super::Store;
-use super::disk::unless_missing;
+use dcache_base::disk::unless_missing;
 use dcache_cluster::disk_recovery::{FileState, StoredPartition};
 use dcache_cluster::events::NewEvent;
 use dcache_cluster::failover::{DiskRecovery, Member};

@@ -10,12 +10,12 @@
 
 use super::Store;
 use super::dir::StoreDir;
-use super::disk::{Disk, unless_missing};
 use super::empty::{EMPTY_FILE, EmptyRecords};
 use super::invalidation_log::InvalidationLog;
 use super::key::KeySource;
 use super::seal::{self, KEYS_FILE, SecretKey};
 use super::standalone::UNSERVED_FILE;
+use dcache_base::disk::{Disk, unless_missing};
 use dcache_cluster::disk_recovery::lost;
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::PartitionId;

@@ -22,8 +22,8 @@ mod recovery;
 pub(super) mod segment;
 
 use super::Store;
-use super::disk::FileWriter;
 use crate::event_loop::unpark_later;
+use dcache_base::disk::FileWriter;
 use dcache_replication::write_log::{Batch, Durability, WriteLog};
 use manifest::Manifest;
 use parking_lot::Mutex;

@@ -8,6 +8,7 @@ mod replace;
 
 pub(crate) use replace::{replace_file, reserve_space};
 
+use dcache_base::disk::{Disk, LocalDisk};
 use dcache_base::error::ConfigError;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::metadata::users::Users;
@@ -174,7 +175,7 @@ impl Identity {
             fs::create_dir_all(&retired)?;
             for name in NODE_FILES.into_iter().filter(|name| dir.join(name).exists()) {
                 fs::rename(dir.join(name), retired.join(name))?;
-                File::open(dir)?.sync_all()?;
+                LocalDisk.sync_dir(dir)?;
             }
             std::io::Result::Ok(())
         };

@@ -8,6 +8,7 @@ use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::config::data_dir::replace_file;
 use crate::config::redis::{UserSources, check_command_names};
+use dcache_base::new_file::replaceable;
 use dcache_cluster::metadata::users::{Users, all, changed};
 use dcache_cluster::metadata::{ChangeSet, Command};
 use dcache_protocol::Epoch;
@@ -93,11 +94,8 @@ impl AclStore for FileAclStore {
 
 /// Replaces a file atomically. Keeps its permissions, and any symbolic link to it.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let path = path.canonicalize().unwrap_or_else(|_| path.into());
+    let path = replaceable(path)?;
     let before = fs::metadata(&path).ok();
-    if before.as_ref().is_some_and(|before| !before.is_file()) {
-        return Err(io::Error::other("not a regular file"));
-    }
 
     let dir = path.parent().ok_or(io::ErrorKind::InvalidFilename)?;
     let name = path.file_name().and_then(|name| name.to_str()).ok_or(io::ErrorKind::InvalidFilename)?;

@@ -10,7 +10,6 @@ mod audit;
 #[cfg(feature = "sweeps")]
 mod backfills;
 mod client;
-mod disk;
 mod full_nodes;
 mod invalidation_faults;
 mod ledger;

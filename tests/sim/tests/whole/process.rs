@@ -6,7 +6,6 @@
 //! A paused process neither sends nor receives messages, and its state machines are not stepped. openraft's own timers
 //! keep running.
 
-use crate::disk::SimDisk;
 use crate::mixed::features::Feature;
 use crate::net::{self, MS, NodeClock, now};
 use crate::persistence::{decide_recoveries, run_disk, run_journal, run_log, run_log_sync};
@@ -24,7 +23,7 @@ use dcache_cluster::replication::Body;
 use dcache_core::script::LuaVm;
 use dcache_core::{Clock, Config, Node};
 use dcache_node_io::persist::Store;
-use dcache_node_raft::{LogOptions, MetadataLog, ProposeError, Transport, TransportError};
+use dcache_node_raft::{LogDirectory, LogOptions, MetadataLog, ProposeError, Transport, TransportError};
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
 use dcache_replication::queue::StreamId;
 use dcache_replication::{decode_frame, effect};
@@ -127,7 +126,7 @@ impl Process {
         world: &Rc<World>,
         index: usize,
         record: NodeRecord,
-        disk: Arc<SimDisk>,
+        log_dir: LogDirectory,
         clock: Rc<Cell<NodeClock>>,
     ) -> Rc<Process> {
         net::use_clock(clock.get());
@@ -159,7 +158,7 @@ impl Process {
         let (rpcs, mut outgoing) = mpsc::unbounded_channel::<Rpc>();
         let options = LogOptions {
             id: record.id,
-            disk,
+            dir: log_dir,
             transport: Arc::new(SimTransport(rpcs)),
             unix_ms: net::unix_ms,
             had_write_failure: false,

@@ -1,9 +1,9 @@
-//! A simulated file system for partition files and the invalidation log.
+//! A simulated file system for persisted keys and the metadata log.
 //!
 //! It distinguishes what is written from what is synced, so that a power loss can undo renames and tear files. It can
 //! also stop working after a number of operations, fail reads, lose or damage files, and revert to an earlier state.
 
-use dcache_node_io::persist::disk::{Disk, FileWriter, ReadableFile, WritableFile};
+use dcache_base::disk::{Disk, FileWriter, ReadableFile, WritableFile};
 use dcache_sim::random::Random;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +22,13 @@ struct Inode {
     bytes: Vec<u8>,
     /// The number of bytes that survive a power loss.
     synced: usize,
+}
+
+impl Inode {
+    fn truncate(&mut self, length: usize) {
+        self.bytes.truncate(length);
+        self.synced = self.synced.min(length);
+    }
 }
 
 /// The files of one node, which outlive its processes. A directory exists while it contains a file.
@@ -81,6 +88,13 @@ impl Volume {
         self.durable = self.files.clone();
     }
 
+    /// Appends `bytes` to a file, if it exists, as a write that a crash has interrupted.
+    pub fn append_torn(&self, path: &Path, bytes: &[u8]) {
+        if let Some(inode) = self.files.get(path) {
+            inode.lock().bytes.extend_from_slice(bytes);
+        }
+    }
+
     pub fn contents(&self) -> Contents {
         self.files.iter().map(|(path, inode)| (path.clone(), inode.lock().bytes.clone())).collect()
     }
@@ -128,6 +142,22 @@ impl Disk for Mount {
         let inode = Arc::<Mutex<Inode>>::default();
         self.change()?.files.insert(path.into(), inode.clone());
         Ok(FileWriter(Arc::new(OpenFile { mount: self.clone(), inode })))
+    }
+
+    fn reopen(&self, path: &Path, length: u64) -> io::Result<FileWriter> {
+        let inode = self.change()?.files.get(path).cloned().ok_or(ErrorKind::NotFound)?;
+        inode.lock().truncate(length as usize);
+        Ok(FileWriter(Arc::new(OpenFile { mount: self.clone(), inode })))
+    }
+
+    fn overwrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let mut volume = self.change()?;
+        let mut inode = volume.files.entry(path.into()).or_default().lock();
+
+        let overlap = bytes.len().min(inode.bytes.len());
+        inode.bytes.splice(..overlap, bytes.iter().copied());
+        inode.synced = 0;
+        Ok(())
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn ReadableFile>> {

@@ -1,7 +1,6 @@
 //! The simulated cluster, its faults and its invariants. All nodes run in one thread on tokio's paused clock.
 
 use crate::client::{self, CLIENTS};
-use crate::disk::{Platter, SimDisk};
 use crate::invalidation_faults;
 use crate::mixed::{self, features::Features, rare::Probes};
 use crate::net::{self, MS, Net, NodeClock, now};
@@ -11,10 +10,11 @@ use crate::restarts::{self, Episode, Invalidations};
 use crate::staleness::Staleness;
 use crate::tags::{self, Invalidated};
 use crate::transfers;
-use crate::volume::Volume;
+use crate::volume::{DATA_DIR, Mount, Volume};
 use crate::zone_reads;
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::placement::{Candidate, place, place_replicas};
+use dcache_node_raft::LogDirectory;
 use dcache_protocol::control::{ClusterSpec, ClusterSpecNode};
 use dcache_protocol::namespace::{NamespaceDeclaration, Reads, StrongRead};
 use dcache_protocol::operation::OperationState;
@@ -29,6 +29,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -207,7 +208,8 @@ pub struct World {
     pub net: Net,
     random: RefCell<Random>,
     processes: Vec<RefCell<Option<Rc<Process>>>>,
-    platters: Vec<RefCell<Arc<Mutex<Platter>>>>,
+    /// The files of each node's metadata log. Faults strike them separately from the persisted keys.
+    log_volumes: Vec<RefCell<Arc<Mutex<Volume>>>>,
     volumes: Vec<RefCell<Arc<Mutex<Volume>>>>,
     /// The number of times that each node has lost its disk. It gets a new id each time.
     wipes: Vec<Cell<u64>>,
@@ -275,7 +277,7 @@ impl World {
             clocks: (0..nodes).map(&mut clock).collect(),
             random: RefCell::new(random),
             processes: (0..nodes).map(|_| RefCell::default()).collect(),
-            platters: (0..nodes).map(|_| RefCell::default()).collect(),
+            log_volumes: (0..nodes).map(|_| RefCell::default()).collect(),
             volumes: (0..nodes).map(|_| RefCell::default()).collect(),
             wipes: (0..nodes).map(|_| Cell::default()).collect(),
             values: Cell::new(0),
@@ -442,8 +444,11 @@ impl World {
         let torn = vec![7; self.random(0..12) as usize];
         let is_new = self.incarnations.get() < self.layout.founders as u64 || self.is_outside(index);
         let torn = if is_new { &[][..] } else { &torn };
-        let disk = SimDisk::attach(&self.platters[index].borrow(), torn);
-        let process = Process::start(self, index, self.record_of(index), disk, self.clocks[index].clone()).await;
+        let volume = self.log_volumes[index].borrow().clone();
+        volume.lock().append_torn(&Path::new(DATA_DIR).join("log"), torn);
+
+        let log_dir = LogDirectory::open_on(Mount::attach(&volume), DATA_DIR.as_ref()).unwrap();
+        let process = Process::start(self, index, self.record_of(index), log_dir, self.clocks[index].clone()).await;
         if self.wipes[index].get() > 0 || index >= self.layout.founders {
             process.join();
         }
@@ -478,7 +483,7 @@ impl World {
     pub fn wipe(&self, index: usize) {
         self.crash(index);
         self.note(&format!("node {index} loses its disk"));
-        *self.platters[index].borrow_mut() = Arc::default();
+        *self.log_volumes[index].borrow_mut() = Arc::default();
         *self.volumes[index].borrow_mut() = Arc::default();
         self.wipes[index].set(self.wipes[index].get() + 1);
     }
@@ -601,7 +606,7 @@ impl World {
         self.net.paused_until.iter().for_each(|until| until.set(Duration::ZERO));
         for index in self.nodes() {
             // A full disk stops the metadata log, so restart the node as an operator would.
-            if self.platters[index].borrow().lock().is_full {
+            if self.log_volumes[index].borrow().lock().changes_left.is_some() {
                 self.crash(index);
             }
             if self.process(index).is_none() {
@@ -838,11 +843,15 @@ fn fill_disk(world: &Rc<World>, node: usize, lasts: Duration) {
         return;
     }
     world.note(&format!("the disk of node {node} is full"));
-    world.platters[node].borrow().lock().is_full = true;
+
+    // Unless it is 0, the budget ends within an append, or between the steps that replace a file.
+    let changes_left = lasts.as_millis() as u64 % 5;
+    world.log_volumes[node].borrow().lock().changes_left = Some(changes_left);
+
     let world = world.clone();
     tokio::task::spawn_local(async move {
         sleep(lasts).await;
-        if world.platters[node].borrow().lock().is_full && now() < CALM_FROM {
+        if world.log_volumes[node].borrow().lock().changes_left.is_some() && now() < CALM_FROM {
             crash_for(&world, vec![node], MS * 100);
         }
     });

@@ -13,6 +13,7 @@ use super::handover::{Receiver, SealedKey};
 use super::trust::LinkVerifier;
 use crate::net::tls::token::Enrollment;
 use crate::sys::process;
+use dcache_base::disk::{Disk, LocalDisk};
 use dcache_base::error::ConfigError;
 use dcache_cluster::metadata::authority::Authority;
 use dcache_protocol::tls::{LinkStats, TlsMode};
@@ -93,7 +94,7 @@ struct LinksFile {
 
 /// Returns `true` if the state stored in `data_dir` requires TLS on peer connections from startup.
 pub fn are_required(data_dir: &Path) -> bool {
-    let stored = read(&data_dir.join("tls/links.json")).ok().flatten();
+    let stored = LocalDisk.read(&data_dir.join("tls/links.json")).ok().flatten();
     let stored: Option<LinksFile> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
     stored.is_some_and(|stored| LinkMode::of(&stored).mode == TlsMode::Required)
 }
@@ -115,12 +116,14 @@ impl LinkTls {
                 .hint("restore the file, or join as a new node with an empty data directory")
         };
 
-        let key = read(&dir.join("cluster.key")).map_err(|error| unusable("cluster.key", error.to_string()))?;
+        let key =
+            LocalDisk.read(&dir.join("cluster.key")).map_err(|error| unusable("cluster.key", error.to_string()))?;
         let key = key.unwrap_or_default();
         let keys: Option<Vec<ClusterKey>> = key.chunks(ClusterKey::BYTES).map(ClusterKey::of).collect();
         let keys = keys.ok_or_else(|| unusable("cluster.key", "the file is truncated".into()))?;
 
-        let stored = read(&dir.join("links.json")).map_err(|error| unusable("links.json", error.to_string()))?;
+        let stored =
+            LocalDisk.read(&dir.join("links.json")).map_err(|error| unusable("links.json", error.to_string()))?;
         let stored = stored.map(|bytes| serde_json::from_slice(&bytes)).transpose();
         let stored: LinksFile = stored.map_err(|error| unusable("links.json", error.to_string()))?.unwrap_or_default();
         let proof = stored.proof().map_err(|why| unusable("links.json", why))?;
@@ -390,22 +393,8 @@ pub fn peer_of(session: &CommonState) -> Option<NodeId> {
     node_of(session.peer_certificates()?.first()?)
 }
 
-/// Reads a file. Returns `None` if it does not exist.
-fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
 /// Atomically replaces a file with one that only its owner can read. A crash leaves either the old or the new contents.
 fn write(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let temporary = dir.join(format!("{name}.tmp"));
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, dir.join(name))?;
-    File::open(dir)?.sync_all()
+    LocalDisk.replace(&dir.join(name), "tmp", bytes)
 }

@@ -10,6 +10,7 @@ use super::links::Proof;
 use super::trust::LinkVerifier;
 use dcache_base::error::ConfigError;
 use dcache_base::paths::check_writable;
+use dcache_base::paths::parent_of;
 use dcache_base::xdg;
 use dcache_protocol::encoding::to_hex;
 use rand::RngCore;
@@ -92,7 +93,9 @@ impl ClusterSecret {
     }
 
     fn parse(contents: &[u8]) -> Result<ClusterSecret, String> {
-        let secret = contents.trim_ascii();
+        let text =
+            dcache_base::text::decode(contents).map_err(|why| format!("a cluster secret must be text: {why}"))?;
+        let secret = text.trim();
         if secret.len() < BYTES_MIN || contents.len() > FILE_BYTES_MAX {
             return Err(format!("a cluster secret must have {BYTES_MIN} to {FILE_BYTES_MAX} bytes"));
         }
@@ -146,10 +149,6 @@ fn random_text() -> String {
     to_hex(&bytes) + "\n"
 }
 
-fn parent_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
 fn unusable(path: &Path, why: String) -> ConfigError {
     ConfigError::usage(format!("cannot use the cluster secret in {}", path.display()))
         .why(why)
@@ -191,6 +190,7 @@ mod tests {
         let secret = parse("0123456789abcdef");
 
         assert!(shakes_hands(secret.client(), parse("0123456789abcdef\n").server()));
+        assert!(shakes_hands(secret.client(), parse("\u{feff}0123456789abcdef\r\n").server()));
         assert!(!shakes_hands(secret.client(), parse("0123456789abcdeF").server()));
     }
 

@@ -4,12 +4,12 @@
 //! the commit, or at the next start, so a crash leaves either all old files or all new ones.
 
 use super::{KEPT_DIR, StoreDir};
-use crate::persist::disk::{FileWriter, unless_missing};
 use crate::persist::file::{FileHead, FileSummary, PartitionWriter, inspect, is_corrupt};
 use crate::persist::flushed::FlushedDatabases;
 use crate::persist::seal::SecretKey;
 use crate::persist::write_log::manifest::{MANIFEST_FILE, Manifest};
 use crate::persist::write_log::segment::{SegmentId, SegmentReader, SegmentWriter};
+use dcache_base::disk::{FileWriter, unless_missing};
 use dcache_cluster::replication::Position;
 use dcache_protocol::PartitionId;
 use std::collections::BTreeSet;

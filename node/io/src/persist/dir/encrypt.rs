@@ -12,10 +12,10 @@
 //! reads these files.
 
 use super::{StoreDir, split};
-use crate::persist::disk::unless_missing;
 use crate::persist::file::{FileHead, PartitionWriter, inspect, inspect_head, read_from, unless_corrupt, write_framed};
 use crate::persist::seal::SecretKey;
 use crate::persist::write_log::segment::{SegmentId, SegmentReader, SegmentWriter};
+use dcache_base::disk::unless_missing;
 use dcache_protocol::LEVEL;
 use dcache_replication::write_log::Batch;
 use std::io::{self, Read, Write};

@@ -3,8 +3,8 @@
 //! The files follow the node's protections: `FLUSHALL` deletes them, and a data key encrypts them.
 
 use super::{KEPT_DIR, StoreDir};
-use crate::persist::disk::unless_missing;
 use crate::persist::flushed::FlushedDatabases;
+use dcache_base::disk::unless_missing;
 use dcache_protocol::PartitionId;
 use std::io;
 use std::path::PathBuf;

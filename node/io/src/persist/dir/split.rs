@@ -9,10 +9,10 @@
 //! and partition files anywhere else are obsolete.
 
 use super::{StoreDir, StoreDirState};
-use crate::persist::disk::unless_missing;
 use crate::persist::file::{FileHead, FileSummary};
 use crate::persist::flushed::FlushedDatabases;
 use crate::persist::last::{LAST_FILE, Last};
+use dcache_base::disk::unless_missing;
 use dcache_protocol::{PartitionId, SLOTS};
 use dcache_replication::effect::filter_chunk;
 use std::borrow::Cow;

@@ -10,10 +10,10 @@
 //! A power failure can leave intact frames behind a torn one, so these prove nothing by themselves. Each frame therefore
 //! states how far the log was `synced` when it was written. A bad frame below such an offset is damage, not a torn tail.
 
-use crate::persist::disk::{Disk, FileWriter, ReadableFile};
 use crate::persist::file::{HEAD_BYTES_MAX, read_framed, unless_corrupt, write_framed};
 use crate::persist::seal::{SealedFrames, SecretKey};
 use bytes::{Buf, BufMut};
+use dcache_base::disk::{Disk, FileWriter, ReadableFile};
 use dcache_replication::write_log::Batch;
 use serde::{Deserialize, Serialize};
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
@@ -255,7 +255,7 @@ fn read_head(file: &mut impl Read) -> io::Result<(SegmentHead, Vec<u8>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::persist::disk::LocalDisk;
+    use dcache_base::disk::LocalDisk;
 
     const ID: SegmentId = SegmentId { chain: 7, start: 100 };
     const BATCHES: [&[u8]; 3] = [b"first", b"second", b"third"];

@@ -153,12 +153,6 @@ fn program_ranges(maps: &str, address: usize) -> Vec<Range<usize>> {
     mappings.filter(|(_, file)| Some(*file) == program).map(|(range, _)| range).collect()
 }
 
-/// Drops the clean pages of `file` from the page cache, where they would count against the cgroup's memory limit.
-pub fn drop_cached_pages(file: &File) {
-    // The advice is optional, and some file systems reject it.
-    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
-}
-
 /// Holds back partial TCP segments, or sends them.
 pub fn set_cork(socket: &socket2::Socket, is_on: bool) -> io::Result<()> {
     socket.set_tcp_cork(is_on)

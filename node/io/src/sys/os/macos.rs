@@ -78,9 +78,6 @@ pub fn separate_heaps() {}
 /// Mapped code does not count towards the footprint of a process.
 pub fn unmap_code() {}
 
-/// The page cache does not count against any limit of the process.
-pub fn drop_cached_pages(_file: &File) {}
-
 pub fn set_cork(_socket: &socket2::Socket, _is_on: bool) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }

@@ -4,6 +4,7 @@
 //! therefore have a *reserve*: a file whose blocks are overwritten if no new ones are available. The replaced file
 //! becomes the next reserve.
 
+use dcache_base::disk::{Disk, LocalDisk};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
@@ -36,8 +37,7 @@ pub(crate) fn replace_file(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<(
         result => result?,
     }
 
-    fs::rename(&temporary, path)?;
-    File::open(dir)?.sync_all()
+    LocalDisk.rename_durably(&temporary, &path)
 }
 
 /// Turns the reserve into `temporary` with these contents, and makes the file at `path` the next reserve.

@@ -11,6 +11,7 @@ use super::source::{self, Fingerprint};
 use super::{is_default_saved, is_on};
 use crate::cluster::{Cluster, ShutdownReason};
 use crate::config::Config;
+use dcache_base::disk::{Disk, LocalDisk};
 use dcache_base::paths::check_writable;
 use dcache_core::Node;
 use dcache_core::saving::{end_save, pause_for_shutdown};
@@ -217,8 +218,7 @@ impl Saver {
         let temporary = path.with_file_name(format!("temp-dcache-{name}"));
 
         let result = self.write_files(&temporary, path, should_continue).and_then(|changes| {
-            fs::rename(&temporary, path)?;
-            File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()?;
+            LocalDisk.rename_durably(&temporary, path)?;
             source::forget_previous_dump(&self.data_dir).map_err(io::Error::other)?;
             Ok(changes)
         });

@@ -17,6 +17,7 @@ use super::Record;
 use crate::config::Config;
 use crate::config::redis::RedisConfig;
 use anyhow::Context as _;
+use dcache_base::disk::{Disk, LocalDisk};
 use dcache_base::error::ConfigError;
 use dcache_node_io::persist::dir::{KEPT_DIR, REPLACED_DIR, STORE_DIR, is_void_dir};
 use dcache_node_io::persist::stored_chain;
@@ -271,7 +272,7 @@ fn is_store_missing(data_dir: &Path) -> bool {
 /// Creates `store/` unless it exists.
 pub(super) fn create_store(data_dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(data_dir.join(STORE_DIR))?;
-    File::open(data_dir)?.sync_all()
+    LocalDisk.sync_dir(data_dir)
 }
 
 /// Moves the node's own files out of the way of a restore.
@@ -296,7 +297,7 @@ pub(super) fn finish_restore(data_dir: &Path) -> io::Result<Option<PathBuf>> {
     fs::create_dir_all(data_dir.join(KEPT_DIR))?;
     fs::rename(replaced, &kept)?;
 
-    File::open(data_dir)?.sync_all()?;
+    LocalDisk.sync_dir(data_dir)?;
     Ok(Some(kept))
 }
 
@@ -311,6 +312,5 @@ pub(super) fn undo_restore(data_dir: &Path) -> io::Result<()> {
     if store.exists() {
         fs::remove_dir_all(&store)?;
     }
-    fs::rename(replaced, store)?;
-    File::open(data_dir)?.sync_all()
+    LocalDisk.rename_durably(&replaced, &store)
 }

@@ -1,50 +1,82 @@
 //! A disk that keeps only file names. No node restarts in this simulator, and the contents would take gigabytes.
 
-use dcache_node_raft::Disk;
+use dcache_base::disk::{Disk, FileWriter, ReadableFile, WritableFile};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 #[derive(Debug, Default)]
-pub struct NullDisk(Mutex<BTreeSet<String>>);
+pub struct NullDisk(Mutex<BTreeSet<PathBuf>>);
+
+#[derive(Debug)]
+struct NullFile;
 
 impl Disk for NullDisk {
-    fn path(&self, name: &str) -> PathBuf {
-        name.into()
+    fn create(&self, path: &Path) -> io::Result<FileWriter> {
+        self.0.lock().insert(path.into());
+        Ok(FileWriter(Arc::new(NullFile)))
     }
 
-    fn names(&self) -> io::Result<Vec<String>> {
+    fn reopen(&self, path: &Path, _: u64) -> io::Result<FileWriter> {
+        self.create(path)
+    }
+
+    fn overwrite(&self, _: &Path, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn open(&self, _: &Path) -> io::Result<Box<dyn ReadableFile>> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+
+    fn list(&self, _: &Path) -> io::Result<Vec<PathBuf>> {
         Ok(self.0.lock().iter().cloned().collect())
     }
 
-    fn read(&self, _: &str) -> io::Result<Option<Vec<u8>>> {
-        Ok(None)
-    }
-
-    fn append(&self, _: &str, _: &[u8]) -> io::Result<()> {
+    fn create_dir_all(&self, _: &Path) -> io::Result<()> {
         Ok(())
     }
 
-    fn truncate(&self, _: &str, _: u64) -> io::Result<()> {
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.0.lock().insert(to.into());
+        self.remove_file(from)
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.0.lock().remove(path);
         Ok(())
     }
 
-    fn replace(&self, name: &str, _: &[&[u8]]) -> io::Result<()> {
-        self.0.lock().insert(name.into());
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.0.lock().retain(|path| !path.starts_with(dir));
         Ok(())
     }
 
-    fn overwrite(&self, _: &str, _: &[u8]) -> io::Result<()> {
+    fn sync_dir(&self, _: &Path) -> io::Result<()> {
         Ok(())
     }
 
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.0.lock().remove(name);
+    fn sync_file(&self, _: &Path) -> io::Result<()> {
         Ok(())
     }
 
-    fn is_slow(&self) -> bool {
-        false
+    fn space(&self, _: &Path) -> Option<(u64, u64)> {
+        None
+    }
+
+    fn is_simulated(&self) -> bool {
+        true
+    }
+}
+
+impl WritableFile for NullFile {
+    fn append(&self, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
     }
 }

@@ -7,7 +7,7 @@ use super::world::{SECOND, World};
 use dcache_cluster::heartbeat::{AddressHints, HeartbeatOutput, Heartbeats, Input, LeadingTerm};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::repair::{Repair, Task};
-use dcache_node_raft::{LogOptions, MetadataLog, Transport, TransportError};
+use dcache_node_raft::{LogDirectory, LogOptions, MetadataLog, Transport, TransportError};
 use dcache_protocol::clock::ClockReading;
 use dcache_protocol::{Epoch, FailureTimeout, NodeId, NodeRecord};
 use std::cell::{Cell, RefCell};
@@ -46,7 +46,7 @@ impl Node {
         let (inputs, incoming) = mpsc::unbounded_channel();
         let options = LogOptions {
             id: record.id,
-            disk: Arc::new(NullDisk::default()),
+            dir: LogDirectory::open_on(Arc::new(NullDisk::default()), "raft".as_ref()).unwrap(),
             transport: Arc::new(SimTransport(rpcs)),
             unix_ms: || CLOCK.now_ms,
             had_write_failure: false,

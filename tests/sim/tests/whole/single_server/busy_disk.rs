@@ -1,7 +1,7 @@
 //! A disk that lets the rest of the process run before each operation on a partition file or a directory.
 
 use crate::volume::Mount;
-use dcache_node_io::persist::disk::{Disk, FileWriter, ReadableFile};
+use dcache_base::disk::{Disk, FileWriter, ReadableFile};
 use std::cell::RefCell;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,6 +41,14 @@ impl Disk for BusyDisk {
             meanwhile();
         }
         self.0.create(path)
+    }
+
+    fn reopen(&self, path: &Path, length: u64) -> io::Result<FileWriter> {
+        self.0.reopen(path, length)
+    }
+
+    fn overwrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        self.0.overwrite(path, bytes)
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn ReadableFile>> {

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::persist::dir::tests::head;
-use crate::persist::disk::{Disk, LocalDisk};
 use crate::persist::file::read_framed;
+use dcache_base::disk::{Disk, LocalDisk};
 use dcache_cluster::replication::Position;
 use std::fs;
 use std::sync::Arc;

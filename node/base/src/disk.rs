@@ -1,17 +1,25 @@
-//! The file system operations that persistence needs, as a trait, so that the simulator can run the real code on a disk
-//! that fails.
+//! The file system operations that persistence and the metadata log need, as a trait, so that the simulator can run the
+//! real code on a disk that fails.
 
-use crate::sys::os;
+use crate::paths::parent_of;
 use std::fmt::Debug;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// A file system. The methods behave like their namesakes in [`std::fs`], including the kinds of their errors.
 pub trait Disk: Debug + Send + Sync {
-    /// Creates or truncates a file, and opens it for writing.
+    /// Creates or truncates a file, and opens it for writing. Only its owner can read a new file.
     fn create(&self, path: &Path) -> io::Result<FileWriter>;
+
+    /// Cuts an existing file to `length` bytes, and opens it for appending.
+    fn reopen(&self, path: &Path, length: u64) -> io::Result<FileWriter>;
+
+    /// Overwrites the start of a file in place, creating it if necessary. After a power failure, the overwritten bytes
+    /// may have any content.
+    fn overwrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()>;
 
     /// Opens a file for reading.
     fn open(&self, path: &Path) -> io::Result<Box<dyn ReadableFile>>;
@@ -60,12 +68,18 @@ pub trait Disk: Debug + Send + Sync {
 
     /// Replaces a file atomically and durably, through a temporary file with the given `extension`.
     fn replace(&self, path: &Path, extension: &str, bytes: &[u8]) -> io::Result<()> {
-        let fresh = path.with_extension(extension);
-        let mut file = self.create(&fresh)?;
+        let temporary = path.with_extension(extension);
+        let mut file = self.create(&temporary)?;
         file.write_all(bytes)?;
         file.sync()?;
-        self.rename(&fresh, path)?;
-        path.parent().map_or(Ok(()), |dir| self.sync_dir(dir))
+
+        self.rename_durably(&temporary, path)
+    }
+
+    /// Renames a file or a directory, and syncs the directory that it is now in.
+    fn rename_durably(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.rename(from, to)?;
+        self.sync_dir(parent_of(to))
     }
 }
 
@@ -124,7 +138,19 @@ pub struct LocalDisk;
 
 impl Disk for LocalDisk {
     fn create(&self, path: &Path) -> io::Result<FileWriter> {
-        Ok(FileWriter(Arc::new(File::create(path)?)))
+        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+        Ok(FileWriter(Arc::new(file)))
+    }
+
+    fn reopen(&self, path: &Path, length: u64) -> io::Result<FileWriter> {
+        let file = File::options().append(true).open(path)?;
+        file.set_len(length)?;
+        Ok(FileWriter(Arc::new(file)))
+    }
+
+    fn overwrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
+        file.write_all_at(bytes, 0)
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn ReadableFile>> {
@@ -179,18 +205,20 @@ impl WritableFile for File {
         self.sync_data()
     }
 
+    #[cfg(target_os = "linux")]
     fn drop_cached_pages(&self) {
-        os::drop_cached_pages(self);
+        // The advice is optional, and some file systems reject it.
+        let _ = rustix::fs::fadvise(self, 0, None, rustix::fs::Advice::DontNeed);
     }
 
     fn start_writeback(&self) {
         // Linux starts to write the dirty pages that it is asked to drop.
-        os::drop_cached_pages(self);
+        self.drop_cached_pages();
     }
 }
 
 /// Turns the error `NotFound`, and no other, into `None`.
-pub(super) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
