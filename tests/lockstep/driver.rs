@@ -3,9 +3,9 @@
 use crate::cluster::{Cluster, Incident};
 use crate::connection::Connection;
 use crate::features::{Feature, Features};
-use crate::journal::Journal;
 use crate::reference::{Reference, State, TTLS_MS, Valkey};
 use crate::search::{Exchange, Rules, Search};
+use crate::transcript::Transcript;
 use crate::unit::{Args, Form, Outcome, Unit, Watch, args, show};
 use crate::workload::{BLOCK_TIMEOUT, Workload};
 use dcache_harness::admin::Admin;
@@ -24,7 +24,7 @@ const LATE_ARRIVAL: Duration = Duration::from_millis(700);
 const RECENT_UNITS_MAX: u64 = 6;
 
 pub struct Driver<'a> {
-    journal: &'a Journal,
+    transcript: &'a Transcript,
     random: Random,
     features: Features,
     version: Version,
@@ -49,7 +49,7 @@ pub struct Interrupted {
 
 impl<'a> Driver<'a> {
     /// Empties the cluster and Valkey, and chooses the keys and the features.
-    pub fn new(seed: u64, cluster: &Cluster<'_>, valkey: &Valkey, journal: &'a Journal) -> Driver<'a> {
+    pub fn new(seed: u64, cluster: &Cluster<'_>, valkey: &Valkey, transcript: &'a Transcript) -> Driver<'a> {
         // States are compared through `DUMP`, and Valkey cannot restore Redis's format for fields with a TTL.
         let features = Features::from_seed(seed).without(Feature::Subscribers).without(Feature::FieldTtls);
         let version = if features.has(Feature::Resp3) { Version::Resp3 } else { Version::Resp2 };
@@ -57,11 +57,11 @@ impl<'a> Driver<'a> {
         workload.ttls_ms = TTLS_MS;
 
         let rules = Rules::new(&cluster.layout, &workload.keys);
-        journal.note_episode(&format!("episode with {version:?}; {rules}"));
+        transcript.note_episode(&format!("episode with {version:?}; {rules}"));
 
         let admin = Admin::of(&cluster.nodes);
         let mut driver = Driver {
-            journal,
+            transcript,
             random: Random::new(seed),
             features,
             version,
@@ -82,8 +82,8 @@ impl<'a> Driver<'a> {
 
     /// Allows the deviations that `incident` can cause, for the rest of the episode.
     pub fn begin(&mut self, incident: Incident) {
-        self.journal.note_episode(&format!("  {incident:?}"));
-        self.journal.count("incidents");
+        self.transcript.note_episode(&format!("  {incident:?}"));
+        self.transcript.count("incidents");
         self.incident = Some(incident);
     }
 
@@ -133,7 +133,7 @@ impl<'a> Driver<'a> {
         client.start(std::slice::from_ref(&in_flight));
         sleep(Duration::from_micros(self.random.within(0..400)));
         kill();
-        self.journal.note_request("SIGKILL");
+        self.transcript.note_request("SIGKILL");
         Interrupted { recent, in_flight, client }
     }
 
@@ -151,7 +151,7 @@ impl<'a> Driver<'a> {
         let is_allowed = search.allows_loss(&replicated, &recent, &in_flight);
         let latest = search.reference.state.clone();
         if !search.leads_from(&latest, &[&in_flight]) {
-            self.journal.count("kills that lost writes");
+            self.transcript.count("kills that lost writes");
         }
 
         assert!(
@@ -170,7 +170,7 @@ impl<'a> Driver<'a> {
             if self.reference.can_judge(&units) {
                 return units;
             }
-            self.journal.count("skipped");
+            self.transcript.count("skipped");
         }
     }
 
@@ -270,10 +270,10 @@ impl<'a> Driver<'a> {
         let node = 1 + self.gateways.iter().position(|address| *address == client.address).expect("a known gateway");
         let watched = if unit.watch.is_some() { "watched " } else { "" };
         let shown = reply.as_ref().map_or("no reply".into(), show);
-        self.journal.note_request(&format!("n{node}: {watched}{unit} => {shown}"));
+        self.transcript.note_request(&format!("n{node}: {watched}{unit} => {shown}"));
 
         if unit.watch.is_some() && reply == Some(Value::Null) {
-            self.journal.count("aborted");
+            self.transcript.count("aborted");
             return Exchange { unit, outcome: aborted() };
         }
 
@@ -286,7 +286,7 @@ impl<'a> Driver<'a> {
         };
         assert!(has_cause, "{unit} failed although no node has stopped: {shown}");
 
-        self.journal.count(kind);
+        self.transcript.count(kind);
         Exchange { unit, outcome }
     }
 

@@ -16,9 +16,9 @@
 mod cluster;
 mod connection;
 mod driver;
-mod journal;
 mod reference;
 mod search;
+mod transcript;
 mod world;
 
 // The simulator's generator.
@@ -46,10 +46,10 @@ use dcache_harness::history::number;
 use dcache_harness::{Home, binary};
 use dcache_sim::random::Random;
 use driver::Driver;
-use journal::Journal;
 use reference::Valkey;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use transcript::Transcript;
 
 /// The time for which requests are sent before each incident.
 const CALM: Duration = Duration::from_secs(1);
@@ -72,14 +72,14 @@ fn run(first_binary: &Path, plan: fn(&mut Random) -> Vec<Incident>) {
     let end = Instant::now() + Duration::from_secs(number("DCACHE_LOCKSTEP_SECONDS", 60));
 
     for seed in first_seed.. {
-        let journal = Journal::new(seed);
+        let transcript = Transcript::new(seed);
         let mut random = Random::new(seed);
         let home = Home::for_busy_failover();
         let valkey = Valkey::start(&home, &valkey_binary);
         let mut cluster = Cluster::start(&home, first_binary, random.next_u64());
 
         for incident in plan(&mut random) {
-            let driver = Driver::new(random.next_u64(), &cluster, &valkey, &journal);
+            let driver = Driver::new(random.next_u64(), &cluster, &valkey, &transcript);
             run_episode(driver, &mut cluster, incident);
             if seed != first_seed && Instant::now() > end {
                 break;

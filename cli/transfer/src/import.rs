@@ -139,25 +139,25 @@ async fn load(
     }
 
     let gateway = if is_dry { None } else { Some(GatewayClient::open(app, None).await?) };
-    let mut run = ImportRun::new(app, source, wanted, gateway);
-    run.kept = kept;
-    run.progress = begun.unwrap_or_default();
-    run.stored = std::mem::take(&mut run.progress.stored);
+    let mut importer = Importer::new(app, source, wanted, gateway);
+    importer.kept = kept;
+    importer.progress = begun.unwrap_or_default();
+    importer.stored = std::mem::take(&mut importer.progress.stored);
 
     let mut signals = CliSignals::listen()?;
     let ended = tokio::select! {
-        ended = run.finish() => ended,
+        ended = importer.finish() => ended,
         signal = signals.next() => {
-            run.shown.finish();
-            return run.interrupted(signal);
+            importer.shown.finish();
+            return importer.interrupted(signal);
         }
     };
-    run.shown.finish();
+    importer.shown.finish();
 
-    let report = &run.report;
+    let report = &importer.report;
     match ended {
         Ok(()) => {
-            run.kept.forget();
+            importer.kept.forget();
             report.print(&app.out, done)?;
             if report.has_skipped_commands {
                 app.out.status(report::REWRITE_HINT);
@@ -174,7 +174,7 @@ async fn load(
     }
 }
 
-struct ImportRun<'a> {
+struct Importer<'a> {
     app: &'a App,
     source: ImportSource,
     wanted: ImportFilter,
@@ -204,10 +204,10 @@ struct StreamStart {
     deadlines: Deadlines,
 }
 
-impl<'a> ImportRun<'a> {
-    /// Creates a run that starts from the beginning and saves no checkpoints.
-    fn new(app: &'a App, source: ImportSource, wanted: ImportFilter, gateway: Option<GatewayClient>) -> ImportRun<'a> {
-        ImportRun {
+impl<'a> Importer<'a> {
+    /// Creates an importer that starts from the beginning and saves no checkpoints.
+    fn new(app: &'a App, source: ImportSource, wanted: ImportFilter, gateway: Option<GatewayClient>) -> Importer<'a> {
+        Importer {
             app,
             shown: TransferProgress::start(&app.out, source.bytes),
             source,

@@ -58,7 +58,7 @@ pub enum Rule {
     /// effect.
     InvalidationsAreCaughtUp,
     /// Replay skips the effects of a request whose end record is not in the write log.
-    UnitsReplayWhole,
+    MiniTransactionsReplayWhole,
     /// The reply to a logged write is held until the write log has it.
     RepliesAwaitTheLog,
     /// In a strong namespace, that reply is held until the log is synced.

@@ -42,7 +42,7 @@ use std::ops::Range;
 /// The handler writes its reply to the context's `reply`. It may return `Err` only if it has not written anything yet,
 /// because the caller then encodes the error as the reply.
 #[derive(Clone, Copy, Debug)]
-pub enum Run {
+pub enum Dispatch {
     /// A handler that only has access to this node's keyspace.
     Keys(fn(&mut dcache_keyspace::Context<'_>) -> Result<(), WireError>),
     /// A handler that has access to the node, the cluster view and the client's state.
@@ -73,7 +73,7 @@ pub struct Command {
     /// The gateway's routing strategy for this command.
     pub routing: Routing,
     /// The command's handler.
-    pub run: Run,
+    pub dispatch: Dispatch,
     /// This command's index in [`COMMANDS`], used to index per-command counters.
     pub id: u16,
     /// Whether the command has subcommands, whose entries follow this one in the command table.
@@ -398,7 +398,7 @@ impl Command {
     /// Returns whether the command's reply may depend on a save or a sync.
     #[inline]
     pub fn may_await_disk(&self) -> bool {
-        matches!(self.run, Run::Node(Handler::Save | Handler::Bgsave | Handler::Shutdown | Handler::Waitaof))
+        matches!(self.dispatch, Dispatch::Node(Handler::Save | Handler::Bgsave | Handler::Shutdown | Handler::Waitaof))
     }
 
     /// Returns the command table entries of this command's subcommands, or an empty slice if it has none.

@@ -2,8 +2,8 @@
 //!
 //! Each entry is called a row, and a subcommand's row follows that of its parent command (its container). Arity, flags,
 //! key positions and tips match Redis 7.2, because clients rely on them. `LEASE` is specific to dcache; `IFEQ`,
-//! `DELIFEQ` and `CLIENT CAPA` come from Valkey, and `differences.rs` marks the commands from Redis 8. `MIGRATE` and the
-//! `CLUSTER` subcommands that change the cluster only return an error that names the equivalent `dcache` command.
+//! `DELIFEQ` and `CLIENT CAPA` come from Valkey, and `differences.rs` marks the commands from Redis 8. `MIGRATE` and
+//! the `CLUSTER` subcommands that change the cluster only return an error that names the equivalent `dcache` command.
 //!
 //! Names are looked up in a hash table that is built at compile time. A name of up to eight bytes is compared as a
 //! single `u64`.
@@ -32,7 +32,7 @@ mod tags;
 mod transactions;
 mod watch;
 
-use super::{Command, Find, Flags, Handler, InternalFlags, KeySpec, Routing, Run, string, uses};
+use super::{Command, Dispatch, Find, Flags, Handler, InternalFlags, KeySpec, Routing, string, uses};
 use dcache_protocol::resp::parse::Args;
 
 /// The command table entries of each submodule, in the order in which they appear in [`COMMANDS`].
@@ -87,9 +87,9 @@ static UNPAIRED: [Command; 2] = [unpaired("mset"), unpaired("msetnx")];
 
 const fn unpaired(name: &str) -> Command {
     let paired = row_named(name);
-    let run = Run::Node(Handler::Unpaired);
+    let dispatch = Dispatch::Node(Handler::Unpaired);
 
-    Command { id: paired.id, ..row::command(paired.name, paired.arity, Flags::NONE, paired.groups, run) }
+    Command { id: paired.id, ..row::command(paired.name, paired.arity, Flags::NONE, paired.groups, dispatch) }
 }
 
 /// Returns the command table entry for a request that `command` does not take, if it only lacks its last value.

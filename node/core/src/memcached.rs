@@ -36,7 +36,7 @@ mod options;
 pub(crate) mod stats;
 
 use crate::handlers::CommandContext;
-use dcache_commands::{self as command, Categories, Command, Find, Flags, Handler, KeySpec, Routing, Run};
+use dcache_commands::{self as command, Categories, Command, Dispatch, Find, Flags, Handler, KeySpec, Routing};
 use dcache_engine::{Guard, NamespaceId, ValueRef};
 use dcache_keyspace::events::EventClass;
 use dcache_keyspace::number::parse_integer;
@@ -134,7 +134,7 @@ static ROWS: LazyLock<[Command; 3]> = LazyLock::new(|| {
             groups: Categories::STRING,
             keys: KEY,
             routing: Routing::Single,
-            run: Run::Node(Handler::Memcached),
+            dispatch: Dispatch::Node(Handler::Memcached),
             ..*like
         }
     };

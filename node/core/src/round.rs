@@ -33,7 +33,7 @@ mod tests;
 pub use tasks::RemoteCall;
 
 use crate::node::Node;
-use dcache_replication::commit::Chains;
+use dcache_replication::commit::Lanes;
 use dcache_state::view::View;
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -50,8 +50,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The state of all rounds on one node.
 pub(crate) struct Rounds {
     executors: Box<[tasks::Executor]>,
-    /// The chains of the rounds that this node coordinates.
-    chains: Mutex<Chains>,
+    /// The lanes of the rounds that this node coordinates.
+    lanes: Mutex<Lanes>,
     ledger: serve::Ledger,
     recovery: Mutex<recovery::Recovery>,
     pings: inquiry::Pings,
@@ -65,7 +65,7 @@ pub(crate) struct Rounds {
 
 impl std::fmt::Debug for Rounds {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Rounds").field("chains", &self.chains).finish_non_exhaustive()
+        f.debug_struct("Rounds").field("lanes", &self.lanes).finish_non_exhaustive()
     }
 }
 
@@ -75,7 +75,7 @@ impl Rounds {
 
         Rounds {
             executors,
-            chains: Mutex::default(),
+            lanes: Mutex::default(),
             ledger: serve::Ledger::default(),
             recovery: Mutex::default(),
             pings: inquiry::Pings::default(),

@@ -28,7 +28,7 @@ pub(crate) use run::{LocalTransaction, QueuedRequest};
 
 use crate::node::Node;
 use dcache_commands::{
-    self as command, Categories, Command, Find, Flags, Handler, InternalFlags, KeySpec, Routing, Run,
+    self as command, Categories, Command, Dispatch, Find, Flags, Handler, InternalFlags, KeySpec, Routing,
 };
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
@@ -89,7 +89,8 @@ impl Transaction {
             return Ok(());
         }
 
-        // Shrinking the request would split off a tiny block, which keeps its neighbours from merging once they are free.
+        // Shrinking the request would split off a tiny block, which keeps its neighbours from merging once they are
+        // free.
         let request = args.encoded();
         self.bytes += request.len();
         if self.requests.len() >= REQUESTS_MAX || self.bytes > BYTES_MAX {
@@ -150,7 +151,7 @@ pub(crate) static ROW: LazyLock<Command> = LazyLock::new(|| {
         groups: Categories::TRANSACTION,
         keys: KEY,
         routing: Routing::Single,
-        run: Run::Node(Handler::WholeTransaction),
+        dispatch: Dispatch::Node(Handler::WholeTransaction),
         ..*exec
     }
 });

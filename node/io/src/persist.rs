@@ -9,12 +9,12 @@
 //!
 //! Files are written in the background, and client requests never wait for them. `file.rs` defines the file format and
 //! `dir.rs` manages the files, through the trait in `disk.rs`. `saving.rs` in `dcache-replication` serializes a
-//! partition while it is taking writes. `journal.rs` records flushes and invalidations. `retention.rs` decides when a
-//! file may be removed, and `split.rs` follows a split of the partitions. A file that cannot be read is never treated as
-//! missing; see `unreadable.rs`.
+//! partition while it is taking writes. `recorder.rs` records flushes and invalidations. `retention.rs` decides when a
+//! file may be removed, and `split.rs` follows a split of the partitions. A file that cannot be read is never treated
+//! as missing; see `unreadable.rs`.
 //!
-//! A node with a write log (`write_log.rs`) or with Redis's save points writes its files in checkpoints (`checkpoint.rs`,
-//! or `write_log/bases.rs` in a cluster). Replies do wait for that log.
+//! A node with a write log (`write_log.rs`) or with Redis's save points writes its files in checkpoints
+//! (`checkpoint.rs`, or `write_log/bases.rs` in a cluster). Replies do wait for that log.
 
 mod checkpoint;
 mod damaged;
@@ -26,11 +26,11 @@ mod file;
 mod fixture;
 mod flushed;
 mod invalidation_log;
-mod journal;
 mod key;
 mod last;
 mod overlay;
 mod reading;
+mod recorder;
 mod retention;
 mod rules;
 mod seal;
@@ -42,8 +42,8 @@ mod unreadable;
 mod write_log;
 mod writing;
 
-pub use journal::run_journal;
 pub use key::KeySource;
+pub use recorder::run_recorder;
 pub use standalone::recover_standalone;
 pub use stopped::StoppedNode;
 pub use write_log::manifest::stored_chain;
@@ -64,9 +64,9 @@ use dir::StoreDir;
 use empty::EmptyRecords;
 use file::{FileHead, FileSummary};
 use invalidation_log::InvalidationLog;
-use journal::{Journal, StoreHook};
 use last::{Last, LastPartition};
 use parking_lot::Mutex;
+use recorder::{Recorder, StoreHook};
 use rules::DiskRules;
 use standalone::UnservedList;
 use std::collections::BTreeMap;
@@ -101,7 +101,7 @@ pub struct Store {
     dir: StoreDir,
     empty: EmptyRecords,
     invalidations: InvalidationLog,
-    journal: Journal,
+    recorder: Recorder,
     log: LogWriter,
     unsaved_flushes: UnsavedFlushes,
     /// The reason why the data key, or a file that all partitions need, could not be read at startup. No partitions are
@@ -214,7 +214,7 @@ impl Store {
             dir: dir.with_key(key),
             empty,
             invalidations,
-            journal: Journal::default(),
+            recorder: Recorder::default(),
             locked,
             is_unlockable: AtomicBool::new(false),
             keys: keys.to_vec(),
@@ -405,9 +405,9 @@ impl Store {
         DiskRules::of(metadata).map(|rules| DiskRules { sum: rules.sum ^ self.key_sum, ..rules })
     }
 
-    /// Completes pending removals and journal writes, including those that failed earlier.
+    /// Completes pending removals and writes of the recorder, including those that failed earlier.
     fn sweep(&self) {
-        self.write_journal();
+        self.record_pending();
         if let Err(error) = self.dir.sweep() {
             tracing::warn!("cannot remove discarded partition files: {error}");
         }
@@ -426,7 +426,7 @@ impl Store {
         if !persists {
             if self.invalidations.is_open() || self.invalidations.check().is_err() {
                 self.core.invalidator().set_invalidations_persisted(false);
-                // The journal reports a failure, and the next call tries again.
+                // The recorder reports a failure, and the next call tries again.
                 let _ = self.invalidations.end();
             }
             return;
@@ -435,7 +435,7 @@ impl Store {
         if !self.invalidations.is_open() || self.invalidations.is_due() {
             // Enable logging before listing the existing invalidations, so that none is missed in between.
             self.core.invalidator().set_invalidations_persisted(true);
-            // The journal reports a failure that leaves the node without a log.
+            // The recorder reports a failure that leaves the node without a log.
             if let Err(error) = self.invalidations.begin(|| self.core.invalidator().encode_all_invalidations())
                 && self.invalidations.is_open()
             {

@@ -14,15 +14,15 @@ use message::Status;
 use std::cmp::Ordering;
 use std::time::Duration;
 
-/// The identity of a transaction chain: consecutive rounds of one coordinator, of which at most one is open.
+/// The identity of a lane: consecutive rounds of one coordinator, of which at most one is open.
 ///
-/// A chain is reused only after its round has aborted or has ended on every node. Nodes therefore need to remember just
-/// the last round of each chain.
+/// A lane is reused only after its round has aborted or has ended on every node. Nodes therefore need to remember just
+/// the last round of each lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ChainId {
-    /// The chain's index on its node.
+pub struct LaneId {
+    /// The lane's index on its node.
     pub number: u32,
-    /// The node that coordinates the chain's rounds.
+    /// The node that coordinates the lane's rounds.
     pub node: NodeId,
     /// The process of that node.
     pub incarnation: Incarnation,
@@ -31,9 +31,9 @@ pub struct ChainId {
 /// The identity of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RoundId {
-    /// The chain that the round belongs to.
-    pub chain: ChainId,
-    /// The round's position in its chain.
+    /// The lane that the round belongs to.
+    pub lane: LaneId,
+    /// The round's position in its lane.
     pub seq: u64,
 }
 
@@ -74,7 +74,7 @@ impl Deciders {
     }
 }
 
-/// A node's vote on the last round that it has seen in a chain.
+/// A node's vote on the last round that it has seen in a lane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Vote {
     /// The node accepts steps and a commit from the coordinator.
@@ -86,10 +86,10 @@ pub enum Vote {
     Decided(Cut),
 }
 
-/// A node's record of one chain.
+/// A node's record of one lane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ballot {
-    /// The position of the round in its chain.
+    /// The position of the round in its lane.
     pub seq: u64,
     /// This node's vote on that round.
     pub vote: Vote,
@@ -165,57 +165,54 @@ impl Tally {
     }
 }
 
-/// A coordinator's chains.
+/// A coordinator's lanes.
 #[derive(Debug, Default)]
-pub struct Chains {
-    chains: Vec<Ballot>,
+pub struct Lanes {
+    lanes: Vec<Ballot>,
     free: Vec<u32>,
-    /// Chains whose committed round may not have ended everywhere, with the time at which they were closed.
+    /// Lanes whose committed round may not have ended everywhere, with the time at which they were closed.
     retired: Vec<(u32, Duration)>,
 }
 
-impl Chains {
-    /// Opens a round, and returns its chain and sequence number.
+impl Lanes {
+    /// Opens a round, and returns its lane and sequence number.
     pub fn open(&mut self) -> (u32, u64) {
         let number = self.free.pop().unwrap_or_else(|| {
-            self.chains.push(Ballot::default());
-            self.chains.len() as u32 - 1
+            self.lanes.push(Ballot::default());
+            self.lanes.len() as u32 - 1
         });
-        let chain = &mut self.chains[number as usize];
-        debug_assert!(chain.seq == 0 || matches!(chain.vote, Vote::Decided(_)), "a chain has at most one open round");
+        let lane = &mut self.lanes[number as usize];
+        debug_assert!(lane.seq == 0 || matches!(lane.vote, Vote::Decided(_)), "a lane has at most one open round");
 
-        chain.observe(chain.seq + 1);
-        (number, chain.seq)
+        lane.observe(lane.seq + 1);
+        (number, lane.seq)
     }
 
-    /// Records the outcome of the latest round of a chain.
+    /// Records the outcome of the latest round of a lane.
     pub fn decide(&mut self, id: RoundId, cut: Cut) {
-        let chain = &mut self.chains[id.chain.number as usize];
-        debug_assert_eq!(chain.seq, id.seq, "only the latest round of a chain is decided");
-        debug_assert_eq!(chain.vote, Vote::Open, "a round has one outcome");
+        let lane = &mut self.lanes[id.lane.number as usize];
+        debug_assert_eq!(lane.seq, id.seq, "only the latest round of a lane is decided");
+        debug_assert_eq!(lane.vote, Vote::Open, "a round has one outcome");
 
-        chain.learn(cut);
+        lane.learn(cut);
     }
 
     /// Closes a decided round. `is_needed` is set if a node may still have to learn that it committed.
     pub fn close(&mut self, id: RoundId, is_needed: bool, now: Duration) {
-        debug_assert!(
-            self.chains[id.chain.number as usize].seq == id.seq,
-            "only the latest round of a chain is closed"
-        );
+        debug_assert!(self.lanes[id.lane.number as usize].seq == id.seq, "only the latest round of a lane is closed");
         debug_assert!(self.status(id).outcome().is_some(), "only a decided round is closed");
 
-        if is_needed { self.retired.push((id.chain.number, now)) } else { self.free.push(id.chain.number) }
+        if is_needed { self.retired.push((id.lane.number, now)) } else { self.free.push(id.lane.number) }
     }
 
-    /// Reuses the chains that were retired before `time`.
+    /// Reuses the lanes that were retired before `time`.
     pub fn forget_before(&mut self, time: Duration) {
         self.free.extend(self.retired.extract_if(.., |(_, at)| *at < time).map(|(number, _)| number));
     }
 
     /// Returns the answer for a node that still has a participant in round `id`.
     pub fn status(&self, id: RoundId) -> Status {
-        let chain = self.chains.get(id.chain.number as usize).filter(|chain| chain.seq == id.seq);
-        chain.map_or(Status::Decided(Cut::ABORT), |chain| chain.status())
+        let lane = self.lanes.get(id.lane.number as usize).filter(|lane| lane.seq == id.seq);
+        lane.map_or(Status::Decided(Cut::ABORT), |lane| lane.status())
     }
 }

@@ -30,7 +30,6 @@
 //! - `splice` writes bytes into a string, at an offset within the string or at its end. If there is no such string, a
 //!   later effect carries the whole value.
 //! - `patch` changes part of a packed collection (`dcache_engine::Patch`), and `truncate` undoes the growth of a string.
-//!   Both need protocol level 10.
 //! - `tagged` and `tags` carry tags in the engine's format, which includes the invalidation time. A value written
 //!   without `tagged` has no tags. A value sent in parts gets the tags of its last part.
 //! - `for` addresses an effect, which may be tagged, to one node; all other nodes ignore it. It carries the entries of

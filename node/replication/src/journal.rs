@@ -62,7 +62,7 @@ impl Journal for Replication {
     }
 
     fn current_request(&self) -> Option<u32> {
-        super::write_log::unit::current_request()
+        super::write_log::mini_transaction::current_request()
     }
 
     fn is_loading(&self, slot: u16) -> bool {

@@ -14,7 +14,7 @@ use super::commit_wait::CommitWait;
 use super::write_log::Logging;
 use super::{LOGGED, NOTHING, PRIMARY, Partition, PartitionState, Replication};
 use crate::commit::message::{put_bytes, put_round, take_bytes, take_round};
-use crate::commit::{Anchor, ChainId, RoundId};
+use crate::commit::{Anchor, LaneId, RoundId};
 use bytes::{Buf, BufMut, Bytes};
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::PartitionId;
@@ -67,8 +67,8 @@ fn undo_record(id: RoundId, anchor: Option<Anchor>, index: u32, effect: &[u8]) -
 #[derive(Debug, Default)]
 pub(super) struct RoundRecords {
     open: BTreeMap<RoundId, OpenRound>,
-    /// The last committed round of each chain, and the time at which a [`CommitCleanup`] first saw it.
-    committed: BTreeMap<ChainId, (u64, Option<Duration>)>,
+    /// The last committed round of each lane, and the time at which a [`CommitCleanup`] first saw it.
+    committed: BTreeMap<LaneId, (u64, Option<Duration>)>,
     /// The term and position of the last record that alone made changes final. Strong reads wait for it.
     pub last_commit: (u64, u64),
     /// The term and position of the last record that this node has logged. A shutdown waits for it.
@@ -94,13 +94,13 @@ impl RoundRecords {
                 round.undo.insert(rest.try_get_u32_le().ok()?, record.slice_ref(rest));
             }
             END => drop(self.open.remove(&id)),
-            _ => drop(self.committed.insert(id.chain, (id.seq, None))),
+            _ => drop(self.committed.insert(id.lane, (id.seq, None))),
         }
         Some(())
     }
 
     fn has_commit(&self, id: RoundId) -> bool {
-        self.committed.get(&id.chain).is_some_and(|(seq, _)| *seq == id.seq)
+        self.committed.get(&id.lane).is_some_and(|(seq, _)| *seq == id.seq)
     }
 
     /// Returns whether any round has records but no end.
@@ -131,8 +131,8 @@ impl RoundRecords {
             }
         }
 
-        for (&chain, &(seq, _)) in &self.committed {
-            put_bytes(&record(COMMIT, RoundId { chain, seq }, None), chunk);
+        for (&lane, &(seq, _)) in &self.committed {
+            put_bytes(&record(COMMIT, RoundId { lane, seq }, None), chunk);
         }
     }
 }
@@ -247,7 +247,8 @@ impl Replication {
         self.of(number).is_some_and(is_blocked)
     }
 
-    /// Like [`Replication::is_blocked`], for a key of a namespace with the flags `kind`. Only logged keys need the disk.
+    /// Like [`Replication::is_blocked`], for a key of a namespace with the flags `kind`. Only logged keys need the
+    /// disk.
     #[inline]
     pub(super) fn is_blocked_for(&self, number: PartitionId, kind: u16) -> bool {
         let lacks_base = |it: &Partition| it.lacks_base.load(Acquire) && kind & LOGGED != 0;
@@ -464,12 +465,12 @@ mod tests {
     use crate::Partitions;
     use dcache_protocol::{Incarnation, NodeId};
 
-    const CHAIN: ChainId = ChainId { number: 0, node: NodeId(1), incarnation: Incarnation(1) };
+    const LANE: LaneId = LaneId { number: 0, node: NodeId(1), incarnation: Incarnation(1) };
 
     #[test]
     fn cleanup_drops_only_old_commits_in_steps() {
         let all = Partitions::new(512).list;
-        all.iter().for_each(|partition| _ = partition.state.lock().rounds.committed.insert(CHAIN, (1, None)));
+        all.iter().for_each(|partition| _ = partition.state.lock().rounds.committed.insert(LANE, (1, None)));
         let kept_after_each_step = |before, now| {
             let mut pass = Some(CommitCleanup::new(Duration::from_secs(before)));
             let step = || {

@@ -8,7 +8,7 @@ use super::commit_wait::CommitWait;
 use super::effect::{self, Effect};
 use super::{Partition, Replication, Replicator};
 use crate::commit::message::{put_bytes, take_bytes};
-use crate::commit::{Anchor, ChainId, RoundId};
+use crate::commit::{Anchor, LaneId, RoundId};
 use crate::reply_buffer::ReplyBuffer;
 use dcache_engine::{AnsweredMiss, Class, EntryChange, ValueRef, saves_undo, set_saves_undo};
 use dcache_protocol::control::LossCause;
@@ -240,8 +240,8 @@ impl UndoLog {
         })
     }
 
-    /// Makes the changes in the anchor's partition final, and returns that partition. Returns `None` unless its log has the
-    /// commit record and an in-sync replica, or if an abort would have to undo changes that are not logged.
+    /// Makes the changes in the anchor's partition final, and returns that partition. Returns `None` unless its log has
+    /// the commit record and an in-sync replica, or if an abort would have to undo changes that are not logged.
     pub fn end_in_anchor(&mut self, replication: &Replication, waits: &mut Vec<CommitWait>) -> Option<PartitionId> {
         let (id, Some(anchor)) = self.logged_as? else { return None };
         let number = anchor.partition;
@@ -290,8 +290,8 @@ impl UndoLog {
     }
 }
 
-/// Returns the partition of an encoded effect if its key belongs in that partition's log, and whether it also belongs in
-/// the write log.
+/// Returns the partition of an encoded effect if its key belongs in that partition's log, and whether it also belongs
+/// in the write log.
 fn replicated_partition_of(replication: &Replication, view: &View, effect: &[u8]) -> Option<(PartitionId, bool)> {
     let (database, slot, key) = effect::decode_tagged(effect)?.1.place()?;
     let (number, partition) = replication.of_slot(slot)?;
@@ -339,8 +339,8 @@ impl Replicator<'_> {
             return run(out);
         }
 
-        let chain = ChainId { number: u32::MAX, node: self.config.id, incarnation: self.config.incarnation };
-        let id = RoundId { chain, seq: self.replication.local_rounds.fetch_add(1, Relaxed) };
+        let lane = LaneId { number: u32::MAX, node: self.config.id, incarnation: self.config.incarnation };
+        let id = RoundId { lane, seq: self.replication.local_rounds.fetch_add(1, Relaxed) };
         let logged_as = is_logged.then_some((id, None));
         let mut log = Some(Box::new(UndoLog { logged_as, is_best_effort: true, ..UndoLog::default() }));
         let start = out.checkpoint();

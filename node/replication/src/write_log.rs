@@ -10,17 +10,17 @@
 //! has the changes of the namespaces with `--persist log`. During a *window*, which covers one save, it has those of
 //! all namespaces that are saved periodically, so that the save ends at one point in time.
 //!
-//! The effects of an atomic request are marked as one unit (`write_log/unit.rs`). The persistence layer stores the
-//! stream, and `write_log/replay.rs` applies it after a restart.
+//! The effects of an atomic request are marked as one mini-transaction (`write_log/mini_transaction.rs`). The
+//! persistence layer stores the stream, and `write_log/replay.rs` applies it after a restart.
 //!
-//! A cluster member also logs its replicas (`write_log/member.rs`). Its partitions are recovered separately, so it first
-//! appends the log to their files (`write_log/fold.rs`).
+//! A cluster member also logs its replicas (`write_log/member.rs`). Its partitions are recovered separately, so it
+//! first appends the log to their files (`write_log/fold.rs`).
 
 mod fold;
 mod member;
+pub mod mini_transaction;
 mod record;
 mod replay;
-pub mod unit;
 mod waits;
 
 pub use fold::{FileOrigin, StreamSurvey, Tail};
@@ -84,8 +84,8 @@ pub struct WriteLog {
     end: AtomicU64,
     /// The offset of the end of the last record on which a strong read can depend.
     strong_end: AtomicU64,
-    /// Number of units that have records but no end record.
-    open_units: AtomicU32,
+    /// Number of mini-transactions that have records but no end record.
+    open_mini_transactions: AtomicU32,
     _written: NextCacheLine,
     progress: Progress,
 }
@@ -259,8 +259,8 @@ impl WriteLog {
     #[inline]
     fn append_effect(&self, effect: (Tags<'_>, Effect<'_>), logical_time: u64, is_requested: bool, is_strong: bool) {
         self.append_at(logical_time, is_strong, |buffer| {
-            let unit = if is_requested { self.join_unit(buffer.end()) } else { None };
-            record::put_effect(unit, effect, &mut buffer.bytes);
+            let mini_transaction = if is_requested { self.join_mini_transaction(buffer.end()) } else { None };
+            record::put_effect(mini_transaction, effect, &mut buffer.bytes);
         });
     }
 
@@ -376,7 +376,7 @@ impl Replicator<'_> {
     fn switch_write_log(&self, is_on: bool, is_serving: bool) {
         let log = &self.replication.write_log;
 
-        // The gap spans the whole change, so the log that is on disk gets no part of a unit.
+        // The gap spans the whole change, so the log that is on disk gets no part of a mini-transaction.
         log.mark_gap();
         self.set_recorded(LOGGED, is_on);
         log.mark_gap();
@@ -387,7 +387,8 @@ impl Replicator<'_> {
         log.release_waiters();
     }
 
-    /// Opens or closes a window. The records from after it is closed must not be stored, because their units are incomplete.
+    /// Opens or closes a window. The records from after it is closed must not be stored, because their
+    /// mini-transactions are incomplete.
     pub fn set_log_window(&self, is_open: bool) {
         self.set_recorded(SAVED_WHILE_RUNNING, is_open);
         self.replication.write_log.wake_writer();

@@ -18,7 +18,7 @@
 //! audit         writes the audit log
 //! otlp          exports metrics and spans, if a collector is configured
 //! disk          writes keys to disk, and loads them after a restart
-//! journal       writes flushes and invalidations to disk
+//! recorder      writes flushes and invalidations to disk
 //! log           appends changes to the write log
 //! log-sync      syncs the write log
 //! save          carries out SAVE, BGSAVE and SHUTDOWN, on a node with a Redis configuration
@@ -552,8 +552,8 @@ fn start_http(
 
 /// Starts the thread that accepts clients and passes them to the workers.
 ///
-/// The clients of a Redis server do not expect `CLUSTERDOWN` while it loads its keys. They get `-LOADING` on the gateway
-/// port, and wait on the others.
+/// The clients of a Redis server do not expect `CLUSTERDOWN` while it loads its keys. They get `-LOADING` on the
+/// gateway port, and wait on the others.
 fn start_acceptor(
     cluster: &Arc<Cluster>,
     listeners: Vec<ClientListener>,
@@ -609,7 +609,7 @@ fn start_disk(cluster: &Arc<Cluster>) -> std::io::Result<()> {
     }));
 
     let store = cluster.shared.store.clone();
-    threads::spawn("journal", move || persist::run_journal(&store))?;
+    threads::spawn("recorder", move || persist::run_recorder(&store))?;
 
     let store = cluster.shared.store.clone();
     let syncer = threads::spawn("log-sync", move || persist::run_log_sync(&store))?;

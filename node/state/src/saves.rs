@@ -89,18 +89,18 @@ pub enum SaveTask {
 
 /// The history of one kind of background work.
 #[derive(Clone, Debug, Default)]
-pub struct Runs {
-    /// Number of runs that have ended.
+pub struct WorkHistory {
+    /// Number of attempts that have ended.
     pub count: u64,
-    /// The monotonic time at which the current run began.
+    /// The monotonic time at which the current attempt began.
     pub running_since: Option<Duration>,
-    /// The duration of the last run.
+    /// The duration of the last attempt.
     pub last_duration: Option<Duration>,
-    /// Whether the last run has failed.
+    /// Whether the last attempt has failed.
     pub has_failed: bool,
 }
 
-impl Runs {
+impl WorkHistory {
     fn end(&mut self, now: Duration) {
         self.count += 1;
         self.last_duration = self.running_since.take().map(|since| now.saturating_sub(since));
@@ -113,7 +113,7 @@ pub struct SaveState {
     /// The save parameters, if the node has a Redis configuration.
     pub settings: Option<SaveSettings>,
     /// The results of the saves.
-    pub saves: Runs,
+    pub saves: WorkHistory,
     /// The cause of the save that has yet to start.
     pub requested: Option<SaveCause>,
     /// The cause of the save in progress.
@@ -130,7 +130,7 @@ pub struct SaveState {
     pub saved_changes: u64,
     failed_at: Option<Duration>,
     /// The results of the rewrites of the log.
-    pub rewrites: Runs,
+    pub rewrites: WorkHistory,
     /// Whether a rewrite has yet to start.
     pub is_rewrite_requested: bool,
     /// Whether a rewrite has been requested while there is no write log.
@@ -200,7 +200,8 @@ pub struct Saves {
     is_loading: AtomicBool,
     is_stopping: AtomicBool,
     wake: OnceLock<Wake>,
-    /// The start time in Unix milliseconds. It is computed once, because scripts take any change of `LASTSAVE` for a save.
+    /// The start time in Unix milliseconds. It is computed once, because scripts take any change of `LASTSAVE` for a
+    /// save.
     pub started_unix_ms: OnceLock<u64>,
 }
 

@@ -5,7 +5,7 @@
 
 use super::ledger::MISSING;
 use super::report::REWRITE_HINT;
-use super::{ImportFilter, ImportRun, ImportSource};
+use super::{ImportFilter, ImportSource, Importer};
 use dcache_app::App;
 use dcache_app::error::{CliError, Result};
 use dcache_app::gateway::GatewayClient;
@@ -48,17 +48,17 @@ async fn import(app: &App, rules: StartupRules, request: ImportRequest<'_>) -> R
     let mut gateway = GatewayClient::over(app, connection)?;
     let evicted_before = evicted_keys(&mut gateway).await?;
 
-    let mut run = ImportRun::new(app, source, all, Some(gateway));
-    let ended = run.once().await;
-    run.shown.finish();
+    let mut importer = Importer::new(app, source, all, Some(gateway));
+    let ended = importer.once().await;
+    importer.shown.finish();
     ended?;
 
-    let evicted = match &mut run.gateway {
+    let evicted = match &mut importer.gateway {
         Some(gateway) => evicted_keys(gateway).await?.saturating_sub(evicted_before),
         None => 0,
     };
 
-    let report = &run.report;
+    let report = &importer.report;
     let mut summary = counted(report.keys().saturating_sub(evicted), "key");
     if evicted > 0 {
         summary += &format!("; {}: {MISSING}", counted(evicted, "key"));

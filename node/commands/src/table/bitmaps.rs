@@ -1,7 +1,7 @@
 //! Command table rows for bitmaps and HyperLogLog.
 
 use super::row::{KEY, block, docs, integer, key_arg, keys, oneof, pure_token, row, string_arg};
-use crate::{Arg, Categories, Command, Flags, InternalFlags, Routing, Run, bitmap, hyperloglog};
+use crate::{Arg, Categories, Command, Dispatch, Flags, InternalFlags, Routing, bitmap, hyperloglog};
 
 const ADD: Flags = Flags::WRITE.or(Flags::DENYOOM);
 const READ_FAST: Flags = Flags::READONLY.or(Flags::FAST);
@@ -28,7 +28,7 @@ pub(super) const ROWS: &[Command] = &[
             "Sets or clears one bit of a string.",
             &[KEY, OFFSET, integer("value")],
         ),
-        Run::Keys(bitmap::setbit),
+        Dispatch::Keys(bitmap::setbit),
     ),
     row(
         "getbit",
@@ -37,7 +37,7 @@ pub(super) const ROWS: &[Command] = &[
         Categories::BITMAP,
         &[keys(1, 0, 1, &["RO", "access"])],
         docs("bitmap", "2.2.0", "O(1)", "Returns one bit of a string.", &[KEY, OFFSET]),
-        Run::Keys(bitmap::getbit),
+        Dispatch::Keys(bitmap::getbit),
     ),
     row(
         "bitcount",
@@ -52,7 +52,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns the number of 1 bits in a string.",
             &[KEY, block("range", &[integer("start"), integer("end"), UNIT]).optional()],
         ),
-        Run::Keys(bitmap::bitcount),
+        Dispatch::Keys(bitmap::bitcount),
     ),
     row(
         "bitpos",
@@ -72,7 +72,7 @@ pub(super) const ROWS: &[Command] = &[
                     .optional(),
             ],
         ),
-        Run::Keys(bitmap::bitpos),
+        Dispatch::Keys(bitmap::bitpos),
     ),
     Command {
         routing: Routing::SameSlot,
@@ -101,7 +101,7 @@ pub(super) const ROWS: &[Command] = &[
                     key_arg("key").at(1).multiple(),
                 ],
             ),
-            Run::Keys(bitmap::bitop),
+            Dispatch::Keys(bitmap::bitop),
         )
     },
     row(
@@ -145,7 +145,7 @@ pub(super) const ROWS: &[Command] = &[
                 .multiple(),
             ],
         ),
-        Run::Keys(bitmap::bitfield),
+        Dispatch::Keys(bitmap::bitfield),
     ),
     row(
         "bitfield_ro",
@@ -160,7 +160,7 @@ pub(super) const ROWS: &[Command] = &[
             "Reads integer fields of arbitrary bit width from a string.",
             &[KEY, GET.optional().multiple()],
         ),
-        Run::Keys(bitmap::bitfield_ro),
+        Dispatch::Keys(bitmap::bitfield_ro),
     ),
     row(
         "pfadd",
@@ -169,7 +169,7 @@ pub(super) const ROWS: &[Command] = &[
         Categories::HYPERLOGLOG,
         &[keys(1, 0, 1, &["RW", "insert"])],
         docs("hyperloglog", "2.8.9", "O(1) for each element", "Records elements in a HyperLogLog.", &[KEY, ELEMENTS]),
-        Run::Keys(hyperloglog::pfadd),
+        Dispatch::Keys(hyperloglog::pfadd),
     ),
     Command {
         internal_flags: InternalFlags::PASSED_ON,
@@ -187,7 +187,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Estimates the number of distinct elements across one or more HyperLogLogs.",
                 &[KEY.multiple()],
             ),
-            Run::Keys(hyperloglog::pfcount),
+            Dispatch::Keys(hyperloglog::pfcount),
         )
     },
     Command {
@@ -206,7 +206,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Merges HyperLogLogs into a destination key.",
                 &[key_arg("destkey").at(0), key_arg("sourcekey").at(1).optional().multiple()],
             ),
-            Run::Keys(hyperloglog::pfmerge),
+            Dispatch::Keys(hyperloglog::pfmerge),
         )
     },
 ];

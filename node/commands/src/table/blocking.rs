@@ -1,7 +1,7 @@
 //! Command table rows for the blocking list and sorted set commands.
 
 use super::row::{KEY, command, counted_keys, docs, double, integer, key_arg, keys, oneof, pure_token};
-use crate::{Arg, Categories, Command, Docs, Flags, KeySpec, Routing, Run, blocking};
+use crate::{Arg, Categories, Command, Dispatch, Docs, Flags, KeySpec, Routing, blocking};
 
 const WRITE: Flags = Flags::WRITE.or(Flags::BLOCKING);
 const ADD: Flags = WRITE.or(Flags::DENYOOM);
@@ -26,7 +26,7 @@ const fn of(
     keys: &'static [KeySpec],
     routing: Routing,
     docs: Docs,
-    run: Run,
+    dispatch: Dispatch,
 ) -> Command {
     Command { keys, docs, routing, ..command(name, arity, flags, groups, run) }
 }
@@ -53,7 +53,7 @@ pub(super) const ROWS: &[Command] = &[
             "Pops the head of the first non-empty list, blocking if all are empty.",
             &[KEY.multiple(), TIMEOUT],
         ),
-        Run::Keys(blocking::blpop),
+        Dispatch::Keys(blocking::blpop),
     ),
     of(
         "brpop",
@@ -68,7 +68,7 @@ pub(super) const ROWS: &[Command] = &[
             "Pops the tail of the first non-empty list, blocking if all are empty.",
             &[KEY.multiple(), TIMEOUT],
         ),
-        Run::Keys(blocking::brpop),
+        Dispatch::Keys(blocking::brpop),
     ),
     of(
         "blmove",
@@ -89,7 +89,7 @@ pub(super) const ROWS: &[Command] = &[
                 TIMEOUT,
             ],
         ),
-        Run::Keys(blocking::blmove),
+        Dispatch::Keys(blocking::blmove),
     ),
     of(
         "brpoplpush",
@@ -107,7 +107,7 @@ pub(super) const ROWS: &[Command] = &[
                 &[key_arg("source").at(0), key_arg("destination").at(1), TIMEOUT],
             )
         },
-        Run::Keys(blocking::brpoplpush),
+        Dispatch::Keys(blocking::brpoplpush),
     ),
     of(
         "blmpop",
@@ -122,7 +122,7 @@ pub(super) const ROWS: &[Command] = &[
             "Pops elements from the first non-empty list, blocking if all are empty.",
             &[TIMEOUT, integer("numkeys"), KEY.multiple(), oneof("where", SIDES), COUNT],
         ),
-        Run::Keys(blocking::blmpop),
+        Dispatch::Keys(blocking::blmpop),
     ),
     of(
         "bzpopmin",
@@ -137,7 +137,7 @@ pub(super) const ROWS: &[Command] = &[
             "Pops the lowest-scoring member of the first non-empty sorted set, blocking if all are empty.",
             &[KEY.multiple(), TIMEOUT],
         ),
-        Run::Keys(blocking::bzpopmin),
+        Dispatch::Keys(blocking::bzpopmin),
     ),
     of(
         "bzpopmax",
@@ -152,7 +152,7 @@ pub(super) const ROWS: &[Command] = &[
             "Pops the highest-scoring member of the first non-empty sorted set, blocking if all are empty.",
             &[KEY.multiple(), TIMEOUT],
         ),
-        Run::Keys(blocking::bzpopmax),
+        Dispatch::Keys(blocking::bzpopmax),
     ),
     of(
         "bzmpop",
@@ -168,6 +168,6 @@ pub(super) const ROWS: &[Command] = &[
             "Pops members from the first non-empty sorted set, blocking if all are empty.",
             &[TIMEOUT, integer("numkeys"), KEY.multiple(), oneof("where", ENDS), COUNT],
         ),
-        Run::Keys(blocking::bzmpop),
+        Dispatch::Keys(blocking::bzmpop),
     ),
 ];

@@ -1,7 +1,7 @@
 //! Command table rows for `CLUSTER`, `READONLY`, `READWRITE` and `ASKING`.
 
 use super::row::{command, docs, integer, string_arg};
-use crate::{Categories, Command, Docs, Flags, Handler, Run};
+use crate::{Categories, Command, Dispatch, Docs, Flags, Handler};
 
 pub(super) const ROWS: &[Command] = &[
     Command {
@@ -17,7 +17,7 @@ pub(super) const ROWS: &[Command] = &[
             1,
             Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
             Categories::CONNECTION,
-            Run::Node(Handler::Readonly),
+            Dispatch::Node(Handler::Readonly),
         )
     },
     Command {
@@ -27,12 +27,12 @@ pub(super) const ROWS: &[Command] = &[
             1,
             Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
             Categories::CONNECTION,
-            Run::Node(Handler::Readwrite),
+            Dispatch::Node(Handler::Readwrite),
         )
     },
     Command {
         docs: docs("cluster", "3.0.0", "O(1)", "Marks the next command as following an ASK redirection.", &[]),
-        ..command("asking", 1, Flags::FAST, Categories::CONNECTION, Run::Node(Handler::Asking))
+        ..command("asking", 1, Flags::FAST, Categories::CONNECTION, Dispatch::Node(Handler::Asking))
     },
     Command {
         docs: docs(
@@ -42,7 +42,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that inspect the cluster.",
             &[],
         ),
-        ..command("cluster", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
+        ..command("cluster", -2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::Container))
     },
     Command {
         tips: &["nondeterministic_output"],
@@ -61,7 +61,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterSlots),
+            Dispatch::Node(Handler::ClusterSlots),
         )
     },
     Command {
@@ -78,7 +78,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterShards),
+            Dispatch::Node(Handler::ClusterShards),
         )
     },
     Command {
@@ -90,21 +90,21 @@ pub(super) const ROWS: &[Command] = &[
             "Lists the cluster's nodes as seen by this node.",
             &[],
         ),
-        ..command("cluster|nodes", 2, Flags::STALE, Categories::NONE, Run::Node(Handler::ClusterNodes))
+        ..command("cluster|nodes", 2, Flags::STALE, Categories::NONE, Dispatch::Node(Handler::ClusterNodes))
     },
     Command {
         tips: &["nondeterministic_output"],
         docs: docs("cluster", "3.0.0", "O(1)", "Reports the state of the cluster.", &[]),
-        ..command("cluster|info", 2, Flags::STALE, Categories::NONE, Run::Node(Handler::ClusterInfo))
+        ..command("cluster|info", 2, Flags::STALE, Categories::NONE, Dispatch::Node(Handler::ClusterInfo))
     },
     Command {
         docs: docs("cluster", "3.0.0", "O(1)", "Returns this node's ID.", &[]),
-        ..command("cluster|myid", 2, Flags::STALE, Categories::NONE, Run::Node(Handler::ClusterMyid))
+        ..command("cluster|myid", 2, Flags::STALE, Categories::NONE, Dispatch::Node(Handler::ClusterMyid))
     },
     Command {
         tips: &["nondeterministic_output"],
         docs: docs("cluster", "7.2.0", "O(1)", "Returns the ID of this node's shard.", &[]),
-        ..command("cluster|myshardid", 2, Flags::STALE, Categories::NONE, Run::Node(Handler::ClusterMyshardid))
+        ..command("cluster|myshardid", 2, Flags::STALE, Categories::NONE, Dispatch::Node(Handler::ClusterMyshardid))
     },
     Command {
         docs: docs(
@@ -114,7 +114,7 @@ pub(super) const ROWS: &[Command] = &[
             "Computes the hash slot of a key.",
             &[string_arg("key")],
         ),
-        ..command("cluster|keyslot", 3, Flags::STALE, Categories::NONE, Run::Node(Handler::ClusterKeyslot))
+        ..command("cluster|keyslot", 3, Flags::STALE, Categories::NONE, Dispatch::Node(Handler::ClusterKeyslot))
     },
     Command {
         docs: docs("cluster", "3.0.0", "O(1)", "Counts this node's keys in a slot.", &[integer("slot")]),
@@ -123,7 +123,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::STALE,
             Categories::NONE,
-            Run::Node(Handler::ClusterCountkeysinslot),
+            Dispatch::Node(Handler::ClusterCountkeysinslot),
         )
     },
     Command {
@@ -135,7 +135,13 @@ pub(super) const ROWS: &[Command] = &[
             "Lists this node's keys in a slot.",
             &[integer("slot"), integer("count")],
         ),
-        ..command("cluster|getkeysinslot", 4, Flags::STALE, Categories::NONE, Run::Node(Handler::ClusterGetkeysinslot))
+        ..command(
+            "cluster|getkeysinslot",
+            4,
+            Flags::STALE,
+            Categories::NONE,
+            Dispatch::Node(Handler::ClusterGetkeysinslot),
+        )
     },
     Command {
         tips: &["nondeterministic_output"],
@@ -151,7 +157,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterReplicas),
+            Dispatch::Node(Handler::ClusterReplicas),
         )
     },
     Command {
@@ -162,7 +168,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterReplicas),
+            Dispatch::Node(Handler::ClusterReplicas),
         )
     },
     Command {
@@ -172,7 +178,7 @@ pub(super) const ROWS: &[Command] = &[
             -4,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterOperator),
+            Dispatch::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -182,7 +188,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterOperator),
+            Dispatch::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -192,7 +198,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterOperator),
+            Dispatch::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -202,7 +208,7 @@ pub(super) const ROWS: &[Command] = &[
             -4,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterOperator),
+            Dispatch::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -212,7 +218,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterOperator),
+            Dispatch::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -222,7 +228,7 @@ pub(super) const ROWS: &[Command] = &[
             -4,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterOperator),
+            Dispatch::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -232,7 +238,7 @@ pub(super) const ROWS: &[Command] = &[
             -4,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterOperator),
+            Dispatch::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -242,7 +248,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterOperator),
+            Dispatch::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -252,7 +258,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterOperator),
+            Dispatch::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -262,7 +268,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterOperator),
+            Dispatch::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -272,7 +278,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterOperator),
+            Dispatch::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -282,7 +288,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterOperator),
+            Dispatch::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -293,7 +299,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterOperator),
+            Dispatch::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -303,11 +309,17 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ClusterOperator),
+            Dispatch::Node(Handler::ClusterOperator),
         )
     },
     Command {
         docs: docs("cluster", "5.0.0", "O(1)", "Describes the CLUSTER subcommands.", &[]),
-        ..command("cluster|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(Handler::ClusterHelp))
+        ..command(
+            "cluster|help",
+            2,
+            Flags::LOADING.or(Flags::STALE),
+            Categories::NONE,
+            Dispatch::Node(Handler::ClusterHelp),
+        )
     },
 ];

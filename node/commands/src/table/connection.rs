@@ -1,7 +1,7 @@
 //! Command table rows for connection management: `HELLO`, `AUTH`, `SELECT`, `CLIENT` and related commands.
 
 use super::row::{block, command, docs, integer, oneof, pure_token, string_arg};
-use crate::{Categories, Command, Docs, Flags, Handler, InternalFlags, Routing, Run};
+use crate::{Categories, Command, Dispatch, Docs, Flags, Handler, InternalFlags, Routing};
 
 pub(super) const ROWS: &[Command] = &[
     Command {
@@ -31,7 +31,7 @@ pub(super) const ROWS: &[Command] = &[
                 .or(Flags::NO_AUTH)
                 .or(Flags::ALLOW_BUSY),
             Categories::CONNECTION,
-            Run::Node(Handler::Hello),
+            Dispatch::Node(Handler::Hello),
         )
     },
     Command {
@@ -53,7 +53,7 @@ pub(super) const ROWS: &[Command] = &[
                 .or(Flags::NO_AUTH)
                 .or(Flags::ALLOW_BUSY),
             Categories::CONNECTION,
-            Run::Node(Handler::Auth),
+            Dispatch::Node(Handler::Auth),
         )
     },
     Command {
@@ -65,7 +65,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns PONG, or the message if one is given.",
             &[string_arg("message").optional()],
         ),
-        ..command("ping", -1, Flags::FAST, Categories::CONNECTION, Run::Node(Handler::Ping))
+        ..command("ping", -1, Flags::FAST, Categories::CONNECTION, Dispatch::Node(Handler::Ping))
     },
     Command {
         docs: docs("connection", "1.0.0", "O(1)", "Replies with its argument.", &[string_arg("message")]),
@@ -74,7 +74,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
             Categories::CONNECTION,
-            Run::Node(Handler::Echo),
+            Dispatch::Node(Handler::Echo),
         )
     },
     Command {
@@ -93,7 +93,7 @@ pub(super) const ROWS: &[Command] = &[
                 .or(Flags::NO_AUTH)
                 .or(Flags::ALLOW_BUSY),
             Categories::CONNECTION,
-            Run::Node(Handler::Quit),
+            Dispatch::Node(Handler::Quit),
         )
     },
     Command {
@@ -109,7 +109,7 @@ pub(super) const ROWS: &[Command] = &[
                 .or(Flags::NO_AUTH)
                 .or(Flags::ALLOW_BUSY),
             Categories::CONNECTION,
-            Run::Node(Handler::Reset),
+            Dispatch::Node(Handler::Reset),
         )
     },
     Command {
@@ -120,7 +120,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
             Categories::CONNECTION,
-            Run::Node(Handler::Select),
+            Dispatch::Node(Handler::Select),
         )
     },
     Command {
@@ -131,7 +131,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that manage client connections.",
             &[],
         ),
-        ..command("client", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
+        ..command("client", -2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::Container))
     },
     Command {
         docs: docs("connection", "5.0.0", "O(1)", "Returns the connection's ID.", &[]),
@@ -140,7 +140,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientId),
+            Dispatch::Node(Handler::ClientId),
         )
     },
     Command {
@@ -151,7 +151,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientSetname),
+            Dispatch::Node(Handler::ClientSetname),
         )
     },
     Command {
@@ -161,7 +161,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientGetname),
+            Dispatch::Node(Handler::ClientGetname),
         )
     },
     Command {
@@ -178,7 +178,7 @@ pub(super) const ROWS: &[Command] = &[
             4,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientSetinfo),
+            Dispatch::Node(Handler::ClientSetinfo),
         )
     },
     Command {
@@ -210,7 +210,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientList),
+            Dispatch::Node(Handler::ClientList),
         )
     },
     Command {
@@ -221,7 +221,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientInfo),
+            Dispatch::Node(Handler::ClientInfo),
         )
     },
     Command {
@@ -270,7 +270,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientKill),
+            Dispatch::Node(Handler::ClientKill),
         )
     },
     Command {
@@ -286,7 +286,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientNoEvict),
+            Dispatch::Node(Handler::ClientNoEvict),
         )
     },
     Command {
@@ -302,7 +302,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientNoTouch),
+            Dispatch::Node(Handler::ClientNoTouch),
         )
     },
     Command {
@@ -318,7 +318,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientReply),
+            Dispatch::Node(Handler::ClientReply),
         )
     },
     Command {
@@ -337,7 +337,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientMaintNotifications),
+            Dispatch::Node(Handler::ClientMaintNotifications),
         )
     },
     Command {
@@ -353,7 +353,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientCapa),
+            Dispatch::Node(Handler::ClientCapa),
         )
     },
     Command {
@@ -373,7 +373,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientPause),
+            Dispatch::Node(Handler::ClientPause),
         )
     },
     Command {
@@ -391,7 +391,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientUnpause),
+            Dispatch::Node(Handler::ClientUnpause),
         )
     },
     Command {
@@ -411,7 +411,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientUnblock),
+            Dispatch::Node(Handler::ClientUnblock),
         )
     },
     Command {
@@ -436,7 +436,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientTracking),
+            Dispatch::Node(Handler::ClientTracking),
         )
     },
     Command {
@@ -452,7 +452,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientCaching),
+            Dispatch::Node(Handler::ClientCaching),
         )
     },
     Command {
@@ -469,7 +469,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientTraceparent),
+            Dispatch::Node(Handler::ClientTraceparent),
         )
     },
     Command {
@@ -485,7 +485,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientGetredir),
+            Dispatch::Node(Handler::ClientGetredir),
         )
     },
     Command {
@@ -495,7 +495,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientTrackinginfo),
+            Dispatch::Node(Handler::ClientTrackinginfo),
         )
     },
     Command {
@@ -505,7 +505,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::ClientHelp),
+            Dispatch::Node(Handler::ClientHelp),
         )
     },
 ];

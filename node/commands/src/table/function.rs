@@ -2,7 +2,7 @@
 
 use super::row::{command, docs, oneof, pure_token, string_arg};
 use super::scripting::{ARGS, CHANGED, READ, READ_ONLY, RUN, run};
-use crate::{Arg, Categories, Command, Flags, Gather, Handler, InternalFlags, Routing, Run};
+use crate::{Arg, Categories, Command, Dispatch, Flags, Gather, Handler, InternalFlags, Routing};
 
 const CALL: &[Arg] = &[string_arg("function"), ARGS[0], ARGS[1], ARGS[2]];
 const FLAGS: Flags = Flags::NOSCRIPT;
@@ -34,7 +34,7 @@ const fn change(
             arity,
             FLAGS.or(Flags::WRITE).or(flags),
             Categories::SCRIPTING,
-            Run::Node(Handler::FunctionChange),
+            Dispatch::Node(Handler::FunctionChange),
         )
     }
 }
@@ -45,7 +45,7 @@ const fn read_only(
     arity: i16,
     complexity: &'static str,
     summary: &'static str,
-    run: Run,
+    dispatch: Dispatch,
 ) -> Command {
     Command {
         docs: docs("scripting", "7.0.0", complexity, summary, &[]),
@@ -65,7 +65,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that manage function libraries.",
             &[],
         ),
-        ..command("function", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::FunctionHelp))
+        ..command("function", -2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::FunctionHelp))
     },
     change(
         "function|delete",
@@ -80,7 +80,7 @@ pub(super) const ROWS: &[Command] = &[
         2,
         "O(N) where N is the number of functions",
         "Serializes all libraries for FUNCTION RESTORE.",
-        Run::Node(Handler::FunctionDump),
+        Dispatch::Node(Handler::FunctionDump),
     ),
     change(
         "function|flush",
@@ -92,7 +92,13 @@ pub(super) const ROWS: &[Command] = &[
     ),
     Command {
         flags: Flags::LOADING.or(Flags::STALE),
-        ..read_only("function|help", 2, "O(1)", "Describes the FUNCTION subcommands.", Run::Node(Handler::FunctionHelp))
+        ..read_only(
+            "function|help",
+            2,
+            "O(1)",
+            "Describes the FUNCTION subcommands.",
+            Dispatch::Node(Handler::FunctionHelp),
+        )
     },
     Command {
         flags: FLAGS.or(Flags::ALLOW_BUSY),
@@ -103,7 +109,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             "O(1)",
             "Stops long-running functions on all nodes, unless they have written data.",
-            Run::Node(Handler::FunctionKill),
+            Dispatch::Node(Handler::FunctionKill),
         )
     },
     Command {
@@ -118,7 +124,7 @@ pub(super) const ROWS: &[Command] = &[
                 pure_token("withcode", "WITHCODE").optional(),
             ],
         ),
-        ..read_only("function|list", -2, "", "", Run::Node(Handler::FunctionList))
+        ..read_only("function|list", -2, "", "", Dispatch::Node(Handler::FunctionList))
     },
     change(
         "function|load",
@@ -151,7 +157,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             "O(1)",
             "Reports the running function and the number of libraries and functions.",
-            Run::Node(Handler::FunctionStats),
+            Dispatch::Node(Handler::FunctionStats),
         )
     },
 ];

@@ -1,7 +1,7 @@
 //! Command table rows for the geospatial commands.
 
 use super::row::{KEY, block, docs, double, integer, key_arg, key_behind, keys, oneof, pure_token, row, string_arg};
-use crate::{Arg, Categories, Command, Docs, Flags, Routing, Run, geo};
+use crate::{Arg, Categories, Command, Dispatch, Docs, Flags, Routing, geo};
 
 const ADD: Flags = Flags::WRITE.or(Flags::DENYOOM);
 const READ: Flags = Flags::READONLY;
@@ -51,7 +51,7 @@ pub(super) const ROWS: &[Command] = &[
                 block("data", &[double("longitude"), double("latitude"), string_arg("member")]).multiple(),
             ],
         ),
-        Run::Keys(geo::geoadd),
+        Dispatch::Keys(geo::geoadd),
     ),
     row(
         "geopos",
@@ -60,7 +60,7 @@ pub(super) const ROWS: &[Command] = &[
         Categories::GEO,
         &[keys(1, 0, 1, &["RO", "access"])],
         docs("geo", "3.2.0", "O(1) for each member", "Returns the coordinates of members.", &[KEY, MEMBERS]),
-        Run::Keys(geo::geopos),
+        Dispatch::Keys(geo::geopos),
     ),
     row(
         "geodist",
@@ -75,7 +75,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns the distance between two members.",
             &[KEY, string_arg("member1"), string_arg("member2"), UNIT.optional()],
         ),
-        Run::Keys(geo::geodist),
+        Dispatch::Keys(geo::geodist),
     ),
     row(
         "geohash",
@@ -90,7 +90,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns the positions of members as geohash strings.",
             &[KEY, MEMBERS],
         ),
-        Run::Keys(geo::geohash),
+        Dispatch::Keys(geo::geohash),
     ),
     row(
         "geosearch",
@@ -105,7 +105,7 @@ pub(super) const ROWS: &[Command] = &[
             "Finds the members within a circle or a box.",
             &[KEY, FROM, BY, ORDER, COUNT, WITH_COORD, WITH_DIST, WITH_HASH],
         ),
-        Run::Keys(geo::geosearch),
+        Dispatch::Keys(geo::geosearch),
     ),
     Command {
         routing: Routing::SameSlot,
@@ -130,7 +130,7 @@ pub(super) const ROWS: &[Command] = &[
                     pure_token("storedist", "STOREDIST").optional(),
                 ],
             ),
-            Run::Keys(geo::geosearchstore),
+            Dispatch::Keys(geo::geosearchstore),
         )
     },
     Command {
@@ -174,7 +174,7 @@ pub(super) const ROWS: &[Command] = &[
                     ],
                 )
             },
-            Run::Keys(geo::georadius),
+            Dispatch::Keys(geo::georadius),
         )
     },
     row(
@@ -204,7 +204,7 @@ pub(super) const ROWS: &[Command] = &[
                 ],
             )
         },
-        Run::Keys(geo::georadius_ro),
+        Dispatch::Keys(geo::georadius_ro),
     ),
     Command {
         routing: Routing::SameSlot,
@@ -246,7 +246,7 @@ pub(super) const ROWS: &[Command] = &[
                     ],
                 )
             },
-            Run::Keys(geo::georadiusbymember),
+            Dispatch::Keys(geo::georadiusbymember),
         )
     },
     row(
@@ -265,6 +265,6 @@ pub(super) const ROWS: &[Command] = &[
                 &[KEY, string_arg("member"), double("radius"), UNIT, WITH_COORD, WITH_DIST, WITH_HASH, COUNT, ORDER],
             )
         },
-        Run::Keys(geo::georadiusbymember_ro),
+        Dispatch::Keys(geo::georadiusbymember_ro),
     ),
 ];

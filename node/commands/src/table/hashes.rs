@@ -1,7 +1,7 @@
 //! Command table rows for hashes.
 
 use super::row::{KEY, block, docs, double, integer, keys, oneof, pattern, pure_token, row, string_arg, unix_time};
-use crate::{Arg, Categories, Command, Docs, Flags, InternalFlags, KeySpec, Run, hash};
+use crate::{Arg, Categories, Command, Dispatch, Docs, Flags, InternalFlags, KeySpec, hash};
 
 const WRITE_FAST: Flags = Flags::WRITE.or(Flags::FAST);
 const ADD_FAST: Flags = Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST);
@@ -25,7 +25,14 @@ const CONDITION: Arg = oneof(
 )
 .optional();
 
-const fn of(name: &'static str, arity: i16, flags: Flags, keys: &'static [KeySpec], docs: Docs, run: Run) -> Command {
+const fn of(
+    name: &'static str,
+    arity: i16,
+    flags: Flags,
+    keys: &'static [KeySpec],
+    docs: Docs,
+    dispatch: Dispatch,
+) -> Command {
     row(name, arity, flags, Categories::HASH, keys, docs, run)
 }
 
@@ -42,7 +49,7 @@ pub(super) const ROWS: &[Command] = &[
         ADD_FAST,
         &[keys(1, 0, 1, &["RW", "update"])],
         about("2.0.0", "O(N) where N is the number of pairs", "Sets one or more fields in a hash.", &[KEY, PAIRS]),
-        Run::Keys(hash::hset),
+        Dispatch::Keys(hash::hset),
     ),
     Command {
         docs: Docs {
@@ -54,7 +61,7 @@ pub(super) const ROWS: &[Command] = &[
                 &[KEY, PAIRS],
             )
         },
-        ..of("hmset", -4, ADD_FAST, UPDATE, about("", "", "", &[]), Run::Keys(hash::hmset))
+        ..of("hmset", -4, ADD_FAST, UPDATE, about("", "", "", &[]), Dispatch::Keys(hash::hmset))
     },
     of(
         "hsetnx",
@@ -62,7 +69,7 @@ pub(super) const ROWS: &[Command] = &[
         ADD_FAST,
         INSERT,
         about("2.0.0", "O(1)", "Sets a hash field if it does not exist yet.", &[KEY, FIELD, VALUE]),
-        Run::Keys(hash::hsetnx),
+        Dispatch::Keys(hash::hsetnx),
     ),
     of(
         "hget",
@@ -70,7 +77,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         ACCESS,
         about("2.0.0", "O(1)", "Returns the value of one hash field.", &[KEY, FIELD]),
-        Run::Keys(hash::hget),
+        Dispatch::Keys(hash::hget),
     ),
     of(
         "hmget",
@@ -78,7 +85,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         ACCESS,
         about("2.0.0", EACH, "Returns the values of the given hash fields.", &[KEY, FIELD.multiple()]),
-        Run::Keys(hash::hmget),
+        Dispatch::Keys(hash::hmget),
     ),
     Command {
         tips: &["nondeterministic_output_order"],
@@ -93,7 +100,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Returns every field of a hash with its value.",
                 &[KEY],
             ),
-            Run::Keys(hash::hgetall),
+            Dispatch::Keys(hash::hgetall),
         )
     },
     Command {
@@ -104,7 +111,7 @@ pub(super) const ROWS: &[Command] = &[
             READ,
             ACCESS,
             about("2.0.0", "O(N) where N is the size of the hash", "Lists the field names of a hash.", &[KEY]),
-            Run::Keys(hash::hkeys),
+            Dispatch::Keys(hash::hkeys),
         )
     },
     Command {
@@ -115,7 +122,7 @@ pub(super) const ROWS: &[Command] = &[
             READ,
             ACCESS,
             about("2.0.0", "O(N) where N is the size of the hash", "Lists the values of a hash.", &[KEY]),
-            Run::Keys(hash::hvals),
+            Dispatch::Keys(hash::hvals),
         )
     },
     of(
@@ -124,7 +131,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         READ_METADATA,
         about("2.0.0", "O(1)", "Counts the fields in a hash.", &[KEY]),
-        Run::Keys(hash::hlen),
+        Dispatch::Keys(hash::hlen),
     ),
     of(
         "hexists",
@@ -132,7 +139,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         READ_METADATA,
         about("2.0.0", "O(1)", "Checks whether a hash contains a field.", &[KEY, FIELD]),
-        Run::Keys(hash::hexists),
+        Dispatch::Keys(hash::hexists),
     ),
     of(
         "hstrlen",
@@ -140,7 +147,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         READ_METADATA,
         about("3.2.0", "O(1)", "Returns the length of a hash field's value.", &[KEY, FIELD]),
-        Run::Keys(hash::hstrlen),
+        Dispatch::Keys(hash::hstrlen),
     ),
     of(
         "hdel",
@@ -148,7 +155,7 @@ pub(super) const ROWS: &[Command] = &[
         WRITE_FAST,
         DELETE,
         about("2.0.0", EACH, "Removes fields from a hash.", &[KEY, FIELD.multiple()]),
-        Run::Keys(hash::hdel),
+        Dispatch::Keys(hash::hdel),
     ),
     of(
         "hincrby",
@@ -156,7 +163,7 @@ pub(super) const ROWS: &[Command] = &[
         ADD_FAST,
         CHANGE,
         about("2.0.0", "O(1)", "Adds an integer to the value of a hash field.", &[KEY, FIELD, integer("increment")]),
-        Run::Keys(hash::hincrby),
+        Dispatch::Keys(hash::hincrby),
     ),
     of(
         "hincrbyfloat",
@@ -169,7 +176,7 @@ pub(super) const ROWS: &[Command] = &[
             "Adds a floating-point number to the value of a hash field.",
             &[KEY, FIELD, double("increment")],
         ),
-        Run::Keys(hash::hincrbyfloat),
+        Dispatch::Keys(hash::hincrbyfloat),
     ),
     Command {
         tips: &["nondeterministic_output"],
@@ -187,7 +194,7 @@ pub(super) const ROWS: &[Command] = &[
                     block("options", &[integer("count"), pure_token("withvalues", "WITHVALUES").optional()]).optional(),
                 ],
             ),
-            Run::Keys(hash::hrandfield),
+            Dispatch::Keys(hash::hrandfield),
         )
     },
     Command {
@@ -210,7 +217,7 @@ pub(super) const ROWS: &[Command] = &[
                     pure_token("novalues", "NOVALUES").since("7.4.0").optional(),
                 ],
             ),
-            Run::Keys(hash::hscan),
+            Dispatch::Keys(hash::hscan),
         )
     },
     of(
@@ -219,7 +226,7 @@ pub(super) const ROWS: &[Command] = &[
         ADD_FAST,
         UPDATE,
         about("7.4.0", EACH, "Sets the TTL of hash fields in seconds.", &[KEY, integer("seconds"), CONDITION, FIELDS]),
-        Run::Keys(hash::hexpire),
+        Dispatch::Keys(hash::hexpire),
     ),
     of(
         "hpexpire",
@@ -232,7 +239,7 @@ pub(super) const ROWS: &[Command] = &[
             "Sets the TTL of hash fields in milliseconds.",
             &[KEY, integer("milliseconds"), CONDITION, FIELDS],
         ),
-        Run::Keys(hash::hpexpire),
+        Dispatch::Keys(hash::hpexpire),
     ),
     of(
         "hexpireat",
@@ -245,7 +252,7 @@ pub(super) const ROWS: &[Command] = &[
             "Sets the Unix time in seconds at which fields expire.",
             &[KEY, unix_time("unix-time-seconds"), CONDITION, FIELDS],
         ),
-        Run::Keys(hash::hexpireat),
+        Dispatch::Keys(hash::hexpireat),
     ),
     of(
         "hpexpireat",
@@ -258,7 +265,7 @@ pub(super) const ROWS: &[Command] = &[
             "Sets the Unix time in milliseconds at which fields expire.",
             &[KEY, unix_time("unix-time-milliseconds"), CONDITION, FIELDS],
         ),
-        Run::Keys(hash::hpexpireat),
+        Dispatch::Keys(hash::hpexpireat),
     ),
     of(
         "httl",
@@ -266,7 +273,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         ACCESS,
         about("7.4.0", EACH, "Returns the remaining TTL of hash fields in seconds.", &[KEY, FIELDS]),
-        Run::Keys(hash::httl),
+        Dispatch::Keys(hash::httl),
     ),
     of(
         "hpttl",
@@ -274,7 +281,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         ACCESS,
         about("7.4.0", EACH, "Returns the remaining TTL of hash fields in milliseconds.", &[KEY, FIELDS]),
-        Run::Keys(hash::hpttl),
+        Dispatch::Keys(hash::hpttl),
     ),
     of(
         "hexpiretime",
@@ -282,7 +289,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         ACCESS,
         about("7.4.0", EACH, "Returns the Unix time in seconds at which fields expire.", &[KEY, FIELDS]),
-        Run::Keys(hash::hexpiretime),
+        Dispatch::Keys(hash::hexpiretime),
     ),
     of(
         "hpexpiretime",
@@ -290,7 +297,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         ACCESS,
         about("7.4.0", EACH, "Returns the Unix time in milliseconds at which fields expire.", &[KEY, FIELDS]),
-        Run::Keys(hash::hpexpiretime),
+        Dispatch::Keys(hash::hpexpiretime),
     ),
     of(
         "hpersist",
@@ -298,7 +305,7 @@ pub(super) const ROWS: &[Command] = &[
         WRITE_FAST,
         UPDATE,
         about("7.4.0", EACH, "Clears the TTL of hash fields.", &[KEY, FIELDS]),
-        Run::Keys(hash::hpersist),
+        Dispatch::Keys(hash::hpersist),
     ),
     of(
         "hgetex",
@@ -325,7 +332,7 @@ pub(super) const ROWS: &[Command] = &[
                 FIELDS,
             ],
         ),
-        Run::Keys(hash::hgetex),
+        Dispatch::Keys(hash::hgetex),
     ),
     of(
         "hsetex",
@@ -353,7 +360,7 @@ pub(super) const ROWS: &[Command] = &[
                 block("fields", &[integer("numfields"), PAIRS]).token("FIELDS"),
             ],
         ),
-        Run::Keys(hash::hsetex),
+        Dispatch::Keys(hash::hsetex),
     ),
     of(
         "hgetdel",
@@ -361,6 +368,6 @@ pub(super) const ROWS: &[Command] = &[
         WRITE_FAST,
         &[keys(1, 0, 1, &["RW", "access", "delete"])],
         about("8.0.0", EACH, "Removes fields from a hash and returns their values.", &[KEY, FIELDS]),
-        Run::Keys(hash::hgetdel),
+        Dispatch::Keys(hash::hgetdel),
     ),
 ];

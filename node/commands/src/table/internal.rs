@@ -4,7 +4,7 @@
 
 use super::row::{docs, keys, row};
 use super::streams::STREAMS;
-use crate::{Categories, Command, Docs, Flags, KeySpec, Routing, Run};
+use crate::{Categories, Command, Dispatch, Docs, Flags, KeySpec, Routing};
 use dcache_keyspace::internal::{self, MISS, PEEK, PUT, REMOVE, XPROBE};
 use dcache_keyspace::stream::read;
 
@@ -16,12 +16,28 @@ const WRAPPED_READ: &[KeySpec] = &[keys(3, 0, 1, &["RO", "access"])];
 const WRAPPED_WRITE: &[KeySpec] = &[keys(3, 0, 1, &["OW", "update"])];
 
 pub(super) const ROWS: &[Command] = &[
-    row(PEEK, -4, Flags::READONLY, Categories::NONE, WRAPPED_READ, DOCS, Run::Keys(internal::peek)),
-    row(MISS, 3, Flags::READONLY, Categories::NONE, READ, DOCS, Run::Keys(internal::miss)),
-    row(PUT, -4, Flags::WRITE.or(Flags::DENYOOM), Categories::NONE, WRAPPED_WRITE, DOCS, Run::Keys(internal::write)),
-    row(REMOVE, 4, Flags::WRITE, Categories::NONE, WRAPPED_WRITE, DOCS, Run::Keys(internal::write)),
+    row(PEEK, -4, Flags::READONLY, Categories::NONE, WRAPPED_READ, DOCS, Dispatch::Keys(internal::peek)),
+    row(MISS, 3, Flags::READONLY, Categories::NONE, READ, DOCS, Dispatch::Keys(internal::miss)),
+    row(
+        PUT,
+        -4,
+        Flags::WRITE.or(Flags::DENYOOM),
+        Categories::NONE,
+        WRAPPED_WRITE,
+        DOCS,
+        Dispatch::Keys(internal::write),
+    ),
+    row(REMOVE, 4, Flags::WRITE, Categories::NONE, WRAPPED_WRITE, DOCS, Dispatch::Keys(internal::write)),
     Command {
         routing: Routing::Sequential,
-        ..row(XPROBE, -4, Flags::READONLY.or(Flags::BLOCKING), Categories::NONE, STREAMS, DOCS, Run::Keys(read::probe))
+        ..row(
+            XPROBE,
+            -4,
+            Flags::READONLY.or(Flags::BLOCKING),
+            Categories::NONE,
+            STREAMS,
+            DOCS,
+            Dispatch::Keys(read::probe),
+        )
     },
 ];

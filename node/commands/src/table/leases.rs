@@ -1,7 +1,7 @@
 //! Command table rows for `LEASE`, which grants one client the right to recompute a value.
 
 use super::row::{KEY, command, docs, integer, keys};
-use crate::{Categories, Command, Flags, Handler, Routing, Run, lease};
+use crate::{Categories, Command, Dispatch, Flags, Handler, Routing, lease};
 
 pub(super) const ROWS: &[Command] = &[
     Command {
@@ -12,7 +12,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that decide which client recomputes a value.",
             &[],
         ),
-        ..command("lease", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
+        ..command("lease", -2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::Container))
     },
     Command {
         keys: &[keys(2, 0, 1, &["RO", "access"])],
@@ -27,6 +27,6 @@ pub(super) const ROWS: &[Command] = &[
             &[KEY, integer("milliseconds").token("WAIT").optional()],
         ),
         // The `readonly` flag is omitted so that replicas never serve this command: only the primary tracks leases.
-        ..command("lease|get", -3, Flags::BLOCKING, Categories::STRING.or(Categories::READ), Run::Keys(lease::get))
+        ..command("lease|get", -3, Flags::BLOCKING, Categories::STRING.or(Categories::READ), Dispatch::Keys(lease::get))
     },
 ];

@@ -1,7 +1,7 @@
 //! Command table rows for lists.
 
 use super::row::{KEY, counted_keys, docs, integer, key_arg, keys, oneof, pure_token, row, string_arg};
-use crate::{Arg, Categories, Command, Docs, Flags, KeySpec, Routing, Run, list};
+use crate::{Arg, Categories, Command, Dispatch, Docs, Flags, KeySpec, Routing, list};
 
 const ADD_FAST: Flags = Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST);
 const WRITE_FAST: Flags = Flags::WRITE.or(Flags::FAST);
@@ -24,7 +24,14 @@ const ELEMENT: Arg = string_arg("element");
 const ELEMENTS: Arg = ELEMENT.multiple();
 const WHERE: &[Arg] = &[pure_token("left", "LEFT"), pure_token("right", "RIGHT")];
 
-const fn of(name: &'static str, arity: i16, flags: Flags, keys: &'static [KeySpec], docs: Docs, run: Run) -> Command {
+const fn of(
+    name: &'static str,
+    arity: i16,
+    flags: Flags,
+    keys: &'static [KeySpec],
+    docs: Docs,
+    dispatch: Dispatch,
+) -> Command {
     row(name, arity, flags, Categories::LIST, keys, docs, run)
 }
 
@@ -39,7 +46,7 @@ pub(super) const ROWS: &[Command] = &[
         ADD_FAST,
         INSERT,
         about("1.0.0", "O(1) for each element", "Inserts elements at the head of a list.", &[KEY, ELEMENTS]),
-        Run::Keys(list::lpush),
+        Dispatch::Keys(list::lpush),
     ),
     of(
         "rpush",
@@ -47,7 +54,7 @@ pub(super) const ROWS: &[Command] = &[
         ADD_FAST,
         INSERT,
         about("1.0.0", "O(1) for each element", "Inserts elements at the tail of a list.", &[KEY, ELEMENTS]),
-        Run::Keys(list::rpush),
+        Dispatch::Keys(list::rpush),
     ),
     of(
         "lpushx",
@@ -60,7 +67,7 @@ pub(super) const ROWS: &[Command] = &[
             "Inserts elements at the head of a list if the list exists.",
             &[KEY, ELEMENTS],
         ),
-        Run::Keys(list::lpushx),
+        Dispatch::Keys(list::lpushx),
     ),
     of(
         "rpushx",
@@ -73,7 +80,7 @@ pub(super) const ROWS: &[Command] = &[
             "Inserts elements at the tail of a list if the list exists.",
             &[KEY, ELEMENTS],
         ),
-        Run::Keys(list::rpushx),
+        Dispatch::Keys(list::rpushx),
     ),
     of(
         "lpop",
@@ -86,7 +93,7 @@ pub(super) const ROWS: &[Command] = &[
             "Pops elements from the head of a list.",
             &[KEY, integer("count").since("6.2.0").optional()],
         ),
-        Run::Keys(list::lpop),
+        Dispatch::Keys(list::lpop),
     ),
     of(
         "rpop",
@@ -99,7 +106,7 @@ pub(super) const ROWS: &[Command] = &[
             "Pops elements from the tail of a list.",
             &[KEY, integer("count").since("6.2.0").optional()],
         ),
-        Run::Keys(list::rpop),
+        Dispatch::Keys(list::rpop),
     ),
     of(
         "llen",
@@ -107,7 +114,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         READ_METADATA,
         about("1.0.0", "O(1)", "Counts the elements in a list.", &[KEY]),
-        Run::Keys(list::llen),
+        Dispatch::Keys(list::llen),
     ),
     of(
         "lrange",
@@ -120,7 +127,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns the list elements in an index range.",
             &[KEY, integer("start"), integer("stop")],
         ),
-        Run::Keys(list::lrange),
+        Dispatch::Keys(list::lrange),
     ),
     of(
         "lindex",
@@ -128,7 +135,7 @@ pub(super) const ROWS: &[Command] = &[
         READ,
         ACCESS,
         about("1.0.0", "O(log N)", "Returns the list element at an index.", &[KEY, integer("index")]),
-        Run::Keys(list::lindex),
+        Dispatch::Keys(list::lindex),
     ),
     of(
         "lset",
@@ -136,7 +143,7 @@ pub(super) const ROWS: &[Command] = &[
         ADD,
         UPDATE,
         about("1.0.0", "O(log N)", "Replaces the list element at an index.", &[KEY, integer("index"), ELEMENT]),
-        Run::Keys(list::lset),
+        Dispatch::Keys(list::lset),
     ),
     of(
         "linsert",
@@ -154,7 +161,7 @@ pub(super) const ROWS: &[Command] = &[
                 ELEMENT,
             ],
         ),
-        Run::Keys(list::linsert),
+        Dispatch::Keys(list::linsert),
     ),
     of(
         "lrem",
@@ -167,7 +174,7 @@ pub(super) const ROWS: &[Command] = &[
             "Removes occurrences of an element from a list.",
             &[KEY, integer("count"), ELEMENT],
         ),
-        Run::Keys(list::lrem),
+        Dispatch::Keys(list::lrem),
     ),
     of(
         "ltrim",
@@ -180,7 +187,7 @@ pub(super) const ROWS: &[Command] = &[
             "Trims a list to an index range.",
             &[KEY, integer("start"), integer("stop")],
         ),
-        Run::Keys(list::ltrim),
+        Dispatch::Keys(list::ltrim),
     ),
     of(
         "lpos",
@@ -199,7 +206,7 @@ pub(super) const ROWS: &[Command] = &[
                 integer("len").token("MAXLEN").optional(),
             ],
         ),
-        Run::Keys(list::lpos),
+        Dispatch::Keys(list::lpos),
     ),
     Command {
         routing: Routing::SameSlot,
@@ -219,7 +226,7 @@ pub(super) const ROWS: &[Command] = &[
                     oneof("whereto", WHERE),
                 ],
             ),
-            Run::Keys(list::lmove),
+            Dispatch::Keys(list::lmove),
         )
     },
     Command {
@@ -238,7 +245,7 @@ pub(super) const ROWS: &[Command] = &[
                     &[key_arg("source").at(0), key_arg("destination").at(1)],
                 )
             },
-            Run::Keys(list::rpoplpush),
+            Dispatch::Keys(list::rpoplpush),
         )
     },
     Command {
@@ -259,7 +266,7 @@ pub(super) const ROWS: &[Command] = &[
                     integer("count").token("COUNT").optional(),
                 ],
             ),
-            Run::Keys(list::lmpop),
+            Dispatch::Keys(list::lmpop),
         )
     },
 ];

@@ -1,7 +1,7 @@
 //! Command table rows for `SORT`, `LCS`, `DUMP` and `RESTORE`.
 
 use super::row::{KEY, block, docs, integer, key_arg, key_behind, keys, oneof, pattern, pure_token, row, string_arg};
-use crate::{Categories, Command, Flags, InternalFlags, Routing, Run, dump, lcs, sort};
+use crate::{Categories, Command, Dispatch, Flags, InternalFlags, Routing, dump, lcs, sort};
 
 const ADD_MOVABLE: Flags = Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLE_KEYS);
 const READ_MOVABLE: Flags = Flags::READONLY.or(Flags::MOVABLE_KEYS);
@@ -32,7 +32,7 @@ pub(super) const ROWS: &[Command] = &[
                     key_arg("destination").at(1).token("STORE").optional(),
                 ],
             ),
-            Run::Keys(sort::sort),
+            Dispatch::Keys(sort::sort),
         )
     },
     Command {
@@ -58,7 +58,7 @@ pub(super) const ROWS: &[Command] = &[
                     pure_token("sorting", "ALPHA").optional(),
                 ],
             ),
-            Run::Keys(sort::sort_ro),
+            Dispatch::Keys(sort::sort_ro),
         )
     },
     Command {
@@ -83,7 +83,7 @@ pub(super) const ROWS: &[Command] = &[
                     pure_token("withmatchlen", "WITHMATCHLEN").optional(),
                 ],
             ),
-            Run::Keys(lcs::lcs),
+            Dispatch::Keys(lcs::lcs),
         )
     },
     row(
@@ -99,7 +99,7 @@ pub(super) const ROWS: &[Command] = &[
             "Serializes a key's value for RESTORE.",
             &[KEY],
         ),
-        Run::Keys(dump::dump),
+        Dispatch::Keys(dump::dump),
     ),
     row(
         "restore",
@@ -122,6 +122,6 @@ pub(super) const ROWS: &[Command] = &[
                 integer("frequency").token("FREQ").since("5.0.0").optional(),
             ],
         ),
-        Run::Keys(dump::restore),
+        Dispatch::Keys(dump::restore),
     ),
 ];

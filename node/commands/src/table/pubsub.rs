@@ -1,7 +1,7 @@
 //! Command table rows for pub/sub.
 
 use super::row::{command, docs, keys, pattern, string_arg};
-use crate::{Categories, Command, Flags, Handler, InternalFlags, Routing, Run};
+use crate::{Categories, Command, Dispatch, Flags, Handler, InternalFlags, Routing};
 
 const SUBSCRIBE: Flags = Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE);
 const PUBLISH: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST);
@@ -17,7 +17,7 @@ pub(super) const ROWS: &[Command] = &[
             "Subscribes the connection to channels.",
             &[string_arg("channel").multiple()],
         ),
-        ..command("subscribe", -2, SUBSCRIBE, Categories::PUBSUB, Run::Node(Handler::Subscribe))
+        ..command("subscribe", -2, SUBSCRIBE, Categories::PUBSUB, Dispatch::Node(Handler::Subscribe))
     },
     Command {
         docs: docs(
@@ -27,7 +27,7 @@ pub(super) const ROWS: &[Command] = &[
             "Unsubscribes from the given channels, or from all channels.",
             &[string_arg("channel").optional().multiple()],
         ),
-        ..command("unsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(Handler::Unsubscribe))
+        ..command("unsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Dispatch::Node(Handler::Unsubscribe))
     },
     Command {
         routing: Routing::Broadcast,
@@ -38,7 +38,7 @@ pub(super) const ROWS: &[Command] = &[
             "Subscribes the connection to all channels that match the given patterns.",
             &[pattern("pattern").multiple()],
         ),
-        ..command("psubscribe", -2, SUBSCRIBE, Categories::PUBSUB, Run::Node(Handler::Psubscribe))
+        ..command("psubscribe", -2, SUBSCRIBE, Categories::PUBSUB, Dispatch::Node(Handler::Psubscribe))
     },
     Command {
         docs: docs(
@@ -48,7 +48,7 @@ pub(super) const ROWS: &[Command] = &[
             "Unsubscribes from the given patterns, or from all patterns.",
             &[pattern("pattern").optional().multiple()],
         ),
-        ..command("punsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(Handler::Punsubscribe))
+        ..command("punsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Dispatch::Node(Handler::Punsubscribe))
     },
     Command {
         internal_flags: InternalFlags::PASSED_ON.or(InternalFlags::MESSAGES),
@@ -60,7 +60,7 @@ pub(super) const ROWS: &[Command] = &[
             "Sends a message to a channel's subscribers on all nodes.",
             &[string_arg("channel"), string_arg("message")],
         ),
-        ..command("publish", 3, PUBLISH, Categories::PUBSUB, Run::Node(Handler::Publish))
+        ..command("publish", 3, PUBLISH, Categories::PUBSUB, Dispatch::Node(Handler::Publish))
     },
     Command {
         keys: &[keys(1, -1, 1, &["not_key"])],
@@ -72,7 +72,7 @@ pub(super) const ROWS: &[Command] = &[
             "Subscribes the connection to shard channels.",
             &[string_arg("shardchannel").multiple()],
         ),
-        ..command("ssubscribe", -2, SUBSCRIBE, Categories::PUBSUB, Run::Node(Handler::Ssubscribe))
+        ..command("ssubscribe", -2, SUBSCRIBE, Categories::PUBSUB, Dispatch::Node(Handler::Ssubscribe))
     },
     Command {
         docs: docs(
@@ -82,7 +82,7 @@ pub(super) const ROWS: &[Command] = &[
             "Unsubscribes from the given shard channels, or from all shard channels.",
             &[string_arg("shardchannel").optional().multiple()],
         ),
-        ..command("sunsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(Handler::Sunsubscribe))
+        ..command("sunsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Dispatch::Node(Handler::Sunsubscribe))
     },
     Command {
         internal_flags: InternalFlags::PASSED_ON.or(InternalFlags::MESSAGES),
@@ -95,7 +95,7 @@ pub(super) const ROWS: &[Command] = &[
             "Sends a message to the subscribers of a shard channel.",
             &[string_arg("shardchannel"), string_arg("message")],
         ),
-        ..command("spublish", 3, PUBLISH, Categories::PUBSUB, Run::Node(Handler::Spublish))
+        ..command("spublish", 3, PUBLISH, Categories::PUBSUB, Dispatch::Node(Handler::Spublish))
     },
     Command {
         docs: docs(
@@ -105,7 +105,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that inspect subscriptions.",
             &[],
         ),
-        ..command("pubsub", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
+        ..command("pubsub", -2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::Container))
     },
     Command {
         internal_flags: InternalFlags::MESSAGES,
@@ -117,7 +117,7 @@ pub(super) const ROWS: &[Command] = &[
             "Lists the channels that clients are subscribed to.",
             &[pattern("pattern").optional()],
         ),
-        ..command("pubsub|channels", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(Handler::PubsubChannels))
+        ..command("pubsub|channels", -2, PUBLISH_FLAGS, Categories::PUBSUB, Dispatch::Node(Handler::PubsubChannels))
     },
     Command {
         internal_flags: InternalFlags::MESSAGES,
@@ -129,13 +129,13 @@ pub(super) const ROWS: &[Command] = &[
             "Counts the subscribers of channels.",
             &[string_arg("channel").optional().multiple()],
         ),
-        ..command("pubsub|numsub", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(Handler::PubsubNumsub))
+        ..command("pubsub|numsub", -2, PUBLISH_FLAGS, Categories::PUBSUB, Dispatch::Node(Handler::PubsubNumsub))
     },
     Command {
         internal_flags: InternalFlags::MESSAGES,
         routing: Routing::Broadcast,
         docs: docs("pubsub", "2.8.0", "O(1)", "Counts the patterns that clients are subscribed to.", &[]),
-        ..command("pubsub|numpat", 2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(Handler::PubsubNumpat))
+        ..command("pubsub|numpat", 2, PUBLISH_FLAGS, Categories::PUBSUB, Dispatch::Node(Handler::PubsubNumpat))
     },
     Command {
         internal_flags: InternalFlags::MESSAGES,
@@ -152,7 +152,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             PUBLISH_FLAGS,
             Categories::PUBSUB,
-            Run::Node(Handler::PubsubShardchannels),
+            Dispatch::Node(Handler::PubsubShardchannels),
         )
     },
     Command {
@@ -165,11 +165,23 @@ pub(super) const ROWS: &[Command] = &[
             "Counts the subscribers of shard channels.",
             &[string_arg("shardchannel").optional().multiple()],
         ),
-        ..command("pubsub|shardnumsub", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(Handler::PubsubShardnumsub))
+        ..command(
+            "pubsub|shardnumsub",
+            -2,
+            PUBLISH_FLAGS,
+            Categories::PUBSUB,
+            Dispatch::Node(Handler::PubsubShardnumsub),
+        )
     },
     Command {
         internal_flags: InternalFlags::MESSAGES,
         docs: docs("pubsub", "6.2.0", "O(1)", "Describes the PUBSUB subcommands.", &[]),
-        ..command("pubsub|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(Handler::PubsubHelp))
+        ..command(
+            "pubsub|help",
+            2,
+            Flags::LOADING.or(Flags::STALE),
+            Categories::NONE,
+            Dispatch::Node(Handler::PubsubHelp),
+        )
     },
 ];

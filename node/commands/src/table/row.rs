@@ -1,8 +1,14 @@
 //! Constructors for command table rows, key specs and argument documentation.
 
-use crate::{Arg, Categories, Command, Docs, Find, Flags, InternalFlags, KeySpec, Routing, Run, uses};
+use crate::{Arg, Categories, Command, Dispatch, Docs, Find, Flags, InternalFlags, KeySpec, Routing, uses};
 
-pub(super) const fn command(name: &'static str, arity: i16, flags: Flags, groups: Categories, run: Run) -> Command {
+pub(super) const fn command(
+    name: &'static str,
+    arity: i16,
+    flags: Flags,
+    groups: Categories,
+    dispatch: Dispatch,
+) -> Command {
     let docs = docs("", "", "", "", &[]);
     Command {
         name,
@@ -14,7 +20,7 @@ pub(super) const fn command(name: &'static str, arity: i16, flags: Flags, groups
         tips: &[],
         docs,
         routing: Routing::Local,
-        run,
+        dispatch,
         id: 0,
         is_container: false,
         internal_flags: InternalFlags::NONE,
@@ -54,9 +60,9 @@ pub(super) const fn row(
     groups: Categories,
     keys: &'static [KeySpec],
     docs: Docs,
-    run: Run,
+    dispatch: Dispatch,
 ) -> Command {
-    Command { keys, docs, routing: Routing::Single, ..command(name, arity, flags, groups, run) }
+    Command { keys, docs, routing: Routing::Single, ..command(name, arity, flags, groups, dispatch) }
 }
 
 pub(super) const KEY: Arg = key_arg("key").at(0);

@@ -1,7 +1,7 @@
 //! Command table rows for Lua scripting: the `EVAL` family and `SCRIPT`. The handlers are in `handlers/scripting.rs`.
 
 use super::row::{command, counted_keys, docs, integer, key_arg, oneof, pure_token, string_arg};
-use crate::{Arg, Categories, Command, Flags, Gather, Handler, InternalFlags, KeySpec, Routing, Run};
+use crate::{Arg, Categories, Command, Dispatch, Flags, Gather, Handler, InternalFlags, KeySpec, Routing};
 
 pub(super) const RUN: Flags =
     Flags::NOSCRIPT.or(Flags::STALE).or(Flags::SKIP_MONITOR).or(Flags::NO_MANDATORY_KEYS).or(Flags::MOVABLE_KEYS);
@@ -30,7 +30,7 @@ pub(super) const fn run(
         keys,
         routing: Routing::Script,
         docs: docs("scripting", since, "Depends on the script that is executed.", summary, args),
-        ..command(name, -3, flags, Categories::SCRIPTING, Run::Node(Handler::Eval))
+        ..command(name, -3, flags, Categories::SCRIPTING, Dispatch::Node(Handler::Eval))
     }
 }
 
@@ -67,7 +67,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that manage Lua scripts.",
             &[],
         ),
-        ..command("script", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::ScriptHelp))
+        ..command("script", -2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::ScriptHelp))
     },
     Command {
         docs: docs(
@@ -77,7 +77,7 @@ pub(super) const ROWS: &[Command] = &[
             "Sets the script debugging mode. Debugging is not supported.",
             &[oneof("mode", &[pure_token("yes", "YES"), pure_token("sync", "SYNC"), pure_token("no", "NO")])],
         ),
-        ..command("script|debug", 3, Flags::NOSCRIPT, Categories::SCRIPTING, Run::Node(Handler::ScriptDebug))
+        ..command("script|debug", 3, Flags::NOSCRIPT, Categories::SCRIPTING, Dispatch::Node(Handler::ScriptDebug))
     },
     Command {
         routing: Routing::Everywhere(Gather::Most),
@@ -89,7 +89,7 @@ pub(super) const ROWS: &[Command] = &[
             "Checks which SHA-1 digests belong to cached scripts.",
             &[string_arg("sha1").multiple()],
         ),
-        ..command("script|exists", -3, Flags::NOSCRIPT, Categories::SCRIPTING, Run::Node(Handler::ScriptExists))
+        ..command("script|exists", -3, Flags::NOSCRIPT, Categories::SCRIPTING, Dispatch::Node(Handler::ScriptExists))
     },
     Command {
         routing: Routing::Everywhere(Gather::Ok),
@@ -101,7 +101,7 @@ pub(super) const ROWS: &[Command] = &[
             "Clears the script cache on all nodes.",
             &[oneof("flush-type", &[pure_token("async", "ASYNC"), pure_token("sync", "SYNC")]).optional()],
         ),
-        ..command("script|flush", -2, Flags::NOSCRIPT, Categories::SCRIPTING, Run::Node(Handler::ScriptFlush))
+        ..command("script|flush", -2, Flags::NOSCRIPT, Categories::SCRIPTING, Dispatch::Node(Handler::ScriptFlush))
     },
     Command {
         docs: docs("scripting", "5.0.0", "O(1)", "Describes the SCRIPT subcommands.", &[]),
@@ -110,7 +110,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE),
             Categories::SCRIPTING,
-            Run::Node(Handler::ScriptHelp),
+            Dispatch::Node(Handler::ScriptHelp),
         )
     },
     Command {
@@ -128,7 +128,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::NOSCRIPT.or(Flags::ALLOW_BUSY),
             Categories::SCRIPTING,
-            Run::Node(Handler::ScriptKill),
+            Dispatch::Node(Handler::ScriptKill),
         )
     },
     Command {
@@ -146,7 +146,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::NOSCRIPT.or(Flags::STALE),
             Categories::SCRIPTING,
-            Run::Node(Handler::ScriptLoad),
+            Dispatch::Node(Handler::ScriptLoad),
         )
     },
 ];

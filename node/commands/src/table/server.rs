@@ -1,7 +1,7 @@
 //! Command table rows for server administration: `INFO`, `CONFIG`, `MEMORY`, `COMMAND`, `ACL` and related commands.
 
 use super::row::{KEY, block, command, docs, integer, keys, oneof, pattern, pure_token, string_arg};
-use crate::{Categories, Command, Flags, Gather, Handler, InternalFlags, Routing, Run};
+use crate::{Categories, Command, Dispatch, Flags, Gather, Handler, InternalFlags, Routing};
 use dcache_keyspace::key;
 
 pub(super) const ROWS: &[Command] = &[
@@ -15,7 +15,7 @@ pub(super) const ROWS: &[Command] = &[
             &[string_arg("section").optional().multiple()],
         ),
         routing: Routing::Stats,
-        ..command("info", -1, Flags::LOADING.or(Flags::STALE), Categories::DANGEROUS, Run::Node(Handler::Info))
+        ..command("info", -1, Flags::LOADING.or(Flags::STALE), Categories::DANGEROUS, Dispatch::Node(Handler::Info))
     },
     Command {
         docs: docs(
@@ -25,7 +25,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that read and change settings.",
             &[],
         ),
-        ..command("config", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
+        ..command("config", -2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::Container))
     },
     Command {
         docs: docs(
@@ -40,7 +40,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ConfigGet),
+            Dispatch::Node(Handler::ConfigGet),
         )
     },
     Command {
@@ -59,7 +59,7 @@ pub(super) const ROWS: &[Command] = &[
             -4,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ConfigSet),
+            Dispatch::Node(Handler::ConfigSet),
         )
     },
     Command {
@@ -71,7 +71,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ConfigResetstat),
+            Dispatch::Node(Handler::ConfigResetstat),
         )
     },
     Command {
@@ -81,19 +81,25 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::ConfigRewrite),
+            Dispatch::Node(Handler::ConfigRewrite),
         )
     },
     Command {
         docs: docs("server", "5.0.0", "O(1)", "Describes the CONFIG subcommands.", &[]),
-        ..command("config|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(Handler::ConfigHelp))
+        ..command(
+            "config|help",
+            2,
+            Flags::LOADING.or(Flags::STALE),
+            Categories::NONE,
+            Dispatch::Node(Handler::ConfigHelp),
+        )
     },
     Command {
         internal_flags: InternalFlags::OF_DATABASE,
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
         routing: Routing::Everywhere(Gather::Sum),
         docs: docs("server", "1.0.0", "O(1)", "Counts the keys in the current database.", &[]),
-        ..command("dbsize", 1, Flags::READONLY.or(Flags::FAST), Categories::KEYSPACE, Run::Node(Handler::Dbsize))
+        ..command("dbsize", 1, Flags::READONLY.or(Flags::FAST), Categories::KEYSPACE, Dispatch::Node(Handler::Dbsize))
     },
     Command {
         internal_flags: InternalFlags::OF_DATABASE.or(InternalFlags::AUDITED).or(InternalFlags::FLUSHES),
@@ -115,7 +121,7 @@ pub(super) const ROWS: &[Command] = &[
             -1,
             Flags::WRITE,
             Categories::KEYSPACE.or(Categories::DANGEROUS),
-            Run::Node(Handler::Flushdb),
+            Dispatch::Node(Handler::Flushdb),
         )
     },
     Command {
@@ -138,7 +144,7 @@ pub(super) const ROWS: &[Command] = &[
             -1,
             Flags::WRITE,
             Categories::KEYSPACE.or(Categories::DANGEROUS),
-            Run::Node(Handler::Flushall),
+            Dispatch::Node(Handler::Flushall),
         )
     },
     Command {
@@ -149,7 +155,7 @@ pub(super) const ROWS: &[Command] = &[
             1,
             Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
             Categories::NONE,
-            Run::Node(Handler::Time),
+            Dispatch::Node(Handler::Time),
         )
     },
     Command {
@@ -159,7 +165,7 @@ pub(super) const ROWS: &[Command] = &[
             1,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST),
             Categories::ADMIN.or(Categories::DANGEROUS),
-            Run::Node(Handler::Role),
+            Dispatch::Node(Handler::Role),
         )
     },
     Command {
@@ -170,7 +176,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that report memory usage.",
             &[],
         ),
-        ..command("memory", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
+        ..command("memory", -2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::Container))
     },
     Command {
         keys: &[keys(2, 0, 1, &["RO"])],
@@ -182,32 +188,44 @@ pub(super) const ROWS: &[Command] = &[
             "Returns the bytes charged for a key, including its value and overhead.",
             &[KEY, integer("count").token("SAMPLES").optional()],
         ),
-        ..command("memory|usage", -3, Flags::READONLY, Categories::NONE, Run::Keys(key::memory_usage))
+        ..command("memory|usage", -3, Flags::READONLY, Categories::NONE, Dispatch::Keys(key::memory_usage))
     },
     Command {
         docs: docs("server", "4.0.0", "O(1)", "Returns a breakdown of memory usage.", &[]),
-        ..command("memory|stats", 2, Flags::NONE, Categories::NONE, Run::Node(Handler::MemoryStats))
+        ..command("memory|stats", 2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::MemoryStats))
     },
     Command {
         docs: docs("server", "4.0.0", "O(1)", "Summarizes memory usage in plain text.", &[]),
-        ..command("memory|doctor", 2, Flags::NONE, Categories::NONE, Run::Node(Handler::MemoryDoctor))
+        ..command("memory|doctor", 2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::MemoryDoctor))
     },
     Command {
         docs: docs("server", "4.0.0", "O(1)", "Has no effect, because unused memory is released automatically.", &[]),
-        ..command("memory|purge", 2, Flags::NONE, Categories::NONE, Run::Node(Handler::MemoryPurge))
+        ..command("memory|purge", 2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::MemoryPurge))
     },
     Command {
         docs: docs("server", "4.0.0", "O(1)", "Describes how memory for entries is allocated.", &[]),
-        ..command("memory|malloc-stats", 2, Flags::NONE, Categories::NONE, Run::Node(Handler::MemoryMallocStats))
+        ..command("memory|malloc-stats", 2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::MemoryMallocStats))
     },
     Command {
         docs: docs("server", "4.0.0", "O(1)", "Describes the MEMORY subcommands.", &[]),
-        ..command("memory|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(Handler::MemoryHelp))
+        ..command(
+            "memory|help",
+            2,
+            Flags::LOADING.or(Flags::STALE),
+            Categories::NONE,
+            Dispatch::Node(Handler::MemoryHelp),
+        )
     },
     Command {
         tips: &["nondeterministic_output_order"],
         docs: docs("server", "2.8.13", "O(N) where N is the number of commands", "Describes all commands.", &[]),
-        ..command("command", -1, Flags::LOADING.or(Flags::STALE), Categories::CONNECTION, Run::Node(Handler::Command))
+        ..command(
+            "command",
+            -1,
+            Flags::LOADING.or(Flags::STALE),
+            Categories::CONNECTION,
+            Dispatch::Node(Handler::Command),
+        )
     },
     Command {
         docs: docs("server", "2.8.13", "O(1)", "Counts the commands.", &[]),
@@ -216,7 +234,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::CommandCount),
+            Dispatch::Node(Handler::CommandCount),
         )
     },
     Command {
@@ -233,7 +251,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::CommandInfo),
+            Dispatch::Node(Handler::CommandInfo),
         )
     },
     Command {
@@ -250,7 +268,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::CommandDocs),
+            Dispatch::Node(Handler::CommandDocs),
         )
     },
     Command {
@@ -266,7 +284,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::CommandGetkeys),
+            Dispatch::Node(Handler::CommandGetkeys),
         )
     },
     Command {
@@ -282,7 +300,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::CommandGetkeysandflags),
+            Dispatch::Node(Handler::CommandGetkeysandflags),
         )
     },
     Command {
@@ -308,7 +326,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::CommandList),
+            Dispatch::Node(Handler::CommandList),
         )
     },
     Command {
@@ -318,7 +336,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(Handler::CommandHelp),
+            Dispatch::Node(Handler::CommandHelp),
         )
     },
     Command {
@@ -329,7 +347,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that manage users and permissions.",
             &[],
         ),
-        ..command("acl", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
+        ..command("acl", -2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::Container))
     },
     Command {
         docs: docs(
@@ -344,7 +362,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::AclCat),
+            Dispatch::Node(Handler::AclCat),
         )
     },
     Command {
@@ -354,7 +372,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::AclWhoami),
+            Dispatch::Node(Handler::AclWhoami),
         )
     },
     Command {
@@ -364,7 +382,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::AclList),
+            Dispatch::Node(Handler::AclList),
         )
     },
     Command {
@@ -374,7 +392,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::AclUsers),
+            Dispatch::Node(Handler::AclUsers),
         )
     },
     Command {
@@ -384,7 +402,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::AclGetuser),
+            Dispatch::Node(Handler::AclGetuser),
         )
     },
     Command {
@@ -400,7 +418,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::AclLog),
+            Dispatch::Node(Handler::AclLog),
         )
     },
     Command {
@@ -418,7 +436,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::AclChange),
+            Dispatch::Node(Handler::AclChange),
         )
     },
     Command {
@@ -436,7 +454,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::AclChange),
+            Dispatch::Node(Handler::AclChange),
         )
     },
     Command {
@@ -452,7 +470,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::AclGenpass),
+            Dispatch::Node(Handler::AclGenpass),
         )
     },
     Command {
@@ -464,7 +482,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::AclChange),
+            Dispatch::Node(Handler::AclChange),
         )
     },
     Command {
@@ -476,7 +494,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::AclChange),
+            Dispatch::Node(Handler::AclChange),
         )
     },
     Command {
@@ -492,12 +510,12 @@ pub(super) const ROWS: &[Command] = &[
             -4,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(Handler::AclDryrun),
+            Dispatch::Node(Handler::AclDryrun),
         )
     },
     Command {
         docs: docs("server", "6.0.0", "O(1)", "Describes the ACL subcommands.", &[]),
-        ..command("acl|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(Handler::AclHelp))
+        ..command("acl|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Dispatch::Node(Handler::AclHelp))
     },
     Command {
         docs: docs(
@@ -507,20 +525,32 @@ pub(super) const ROWS: &[Command] = &[
             "Returns the server version.",
             &[integer("version").token("VERSION").optional()],
         ),
-        ..command("lolwut", -1, Flags::READONLY.or(Flags::FAST), Categories::NONE, Run::Node(Handler::Lolwut))
+        ..command("lolwut", -1, Flags::READONLY.or(Flags::FAST), Categories::NONE, Dispatch::Node(Handler::Lolwut))
     },
     Command {
         docs: docs("server", "4.0.0", "Depends on the subcommand.", "Groups the module subcommands.", &[]),
-        ..command("module", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
+        ..command("module", -2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::Container))
     },
     Command {
         tips: &["nondeterministic_output_order"],
         docs: docs("server", "4.0.0", "O(1)", "Returns an empty list, because modules are not supported.", &[]),
-        ..command("module|list", 2, Flags::ADMIN.or(Flags::NOSCRIPT), Categories::NONE, Run::Node(Handler::ModuleList))
+        ..command(
+            "module|list",
+            2,
+            Flags::ADMIN.or(Flags::NOSCRIPT),
+            Categories::NONE,
+            Dispatch::Node(Handler::ModuleList),
+        )
     },
     Command {
         docs: docs("server", "5.0.0", "O(1)", "Describes the MODULE subcommands.", &[]),
-        ..command("module|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(Handler::ModuleHelp))
+        ..command(
+            "module|help",
+            2,
+            Flags::LOADING.or(Flags::STALE),
+            Categories::NONE,
+            Dispatch::Node(Handler::ModuleHelp),
+        )
     },
     Command {
         docs: docs(
@@ -535,7 +565,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::WRITE.or(Flags::FAST),
             Categories::KEYSPACE.or(Categories::DANGEROUS),
-            Run::Node(Handler::Swapdb),
+            Dispatch::Node(Handler::Swapdb),
         )
     },
     Command {
@@ -546,7 +576,7 @@ pub(super) const ROWS: &[Command] = &[
             1,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(Handler::Save),
+            Dispatch::Node(Handler::Save),
         )
     },
     Command {
@@ -556,7 +586,7 @@ pub(super) const ROWS: &[Command] = &[
             -1,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(Handler::Bgsave),
+            Dispatch::Node(Handler::Bgsave),
         )
     },
     Command {
@@ -566,7 +596,7 @@ pub(super) const ROWS: &[Command] = &[
             1,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(Handler::Bgrewriteaof),
+            Dispatch::Node(Handler::Bgrewriteaof),
         )
     },
     Command {
@@ -577,7 +607,7 @@ pub(super) const ROWS: &[Command] = &[
             1,
             Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
             Categories::ADMIN.or(Categories::DANGEROUS),
-            Run::Node(Handler::Lastsave),
+            Dispatch::Node(Handler::Lastsave),
         )
     },
     Command {
@@ -588,7 +618,7 @@ pub(super) const ROWS: &[Command] = &[
             -1,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(Handler::Shutdown),
+            Dispatch::Node(Handler::Shutdown),
         )
     },
     Command {
@@ -598,7 +628,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(Handler::Refused),
+            Dispatch::Node(Handler::Refused),
         )
     },
     Command {
@@ -608,7 +638,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(Handler::Refused),
+            Dispatch::Node(Handler::Refused),
         )
     },
     Command {
@@ -618,7 +648,7 @@ pub(super) const ROWS: &[Command] = &[
             -1,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(Handler::Refused),
+            Dispatch::Node(Handler::Refused),
         )
     },
 ];

@@ -2,7 +2,7 @@
 
 use super::row::{KEY, counted_keys, docs, integer, key_arg, keys, pattern, row, string_arg};
 use crate::collection::SetOperation;
-use crate::{Arg, Categories, Command, Docs, Flags, InternalFlags, KeySpec, Routing, Run, set};
+use crate::{Arg, Categories, Command, Dispatch, Docs, Flags, InternalFlags, KeySpec, Routing, set};
 
 const ADD_FAST: Flags = Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST);
 const WRITE_FAST: Flags = Flags::WRITE.or(Flags::FAST);
@@ -26,7 +26,14 @@ const MEMBERS: Arg = MEMBER.multiple();
 const TARGET: Arg = key_arg("destination").at(0);
 const SOURCES: Arg = key_arg("key").at(1).multiple();
 
-const fn of(name: &'static str, arity: i16, flags: Flags, keys: &'static [KeySpec], docs: Docs, run: Run) -> Command {
+const fn of(
+    name: &'static str,
+    arity: i16,
+    flags: Flags,
+    keys: &'static [KeySpec],
+    docs: Docs,
+    dispatch: Dispatch,
+) -> Command {
     row(name, arity, flags, Categories::SET, keys, docs, run)
 }
 
@@ -41,7 +48,7 @@ pub(super) const ROWS: &[Command] = &[
         ADD_FAST,
         INSERT,
         about("1.0.0", "O(1) for each member", "Adds members to a set.", &[KEY, MEMBERS]),
-        Run::Keys(set::sadd),
+        Dispatch::Keys(set::sadd),
     ),
     of(
         "srem",
@@ -49,7 +56,7 @@ pub(super) const ROWS: &[Command] = &[
         WRITE_FAST,
         DELETE,
         about("1.0.0", "O(N) where N is the number of members", "Removes members from a set.", &[KEY, MEMBERS]),
-        Run::Keys(set::srem),
+        Dispatch::Keys(set::srem),
     ),
     of(
         "scard",
@@ -57,7 +64,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         READ_METADATA,
         about("1.0.0", "O(1)", "Counts the members of a set.", &[KEY]),
-        Run::Keys(set::scard),
+        Dispatch::Keys(set::scard),
     ),
     of(
         "sismember",
@@ -65,7 +72,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         READ_METADATA,
         about("1.0.0", "O(1)", "Checks whether a set contains a member.", &[KEY, MEMBER]),
-        Run::Keys(set::sismember),
+        Dispatch::Keys(set::sismember),
     ),
     of(
         "smismember",
@@ -78,7 +85,7 @@ pub(super) const ROWS: &[Command] = &[
             "Checks which of the given members a set contains.",
             &[KEY, MEMBERS],
         ),
-        Run::Keys(set::smismember),
+        Dispatch::Keys(set::smismember),
     ),
     Command {
         tips: &["nondeterministic_output_order"],
@@ -88,7 +95,7 @@ pub(super) const ROWS: &[Command] = &[
             READ,
             ACCESS,
             about("1.0.0", "O(N) where N is the size of the set", "Lists the members of a set.", &[KEY]),
-            Run::Keys(set::smembers),
+            Dispatch::Keys(set::smembers),
         )
     },
     Command {
@@ -110,7 +117,7 @@ pub(super) const ROWS: &[Command] = &[
                     integer("count").token("COUNT").optional(),
                 ],
             ),
-            Run::Keys(set::sscan),
+            Dispatch::Keys(set::sscan),
         )
     },
     Command {
@@ -126,7 +133,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Returns randomly chosen members of a set.",
                 &[KEY, integer("count").since("2.6.0").optional()],
             ),
-            Run::Keys(set::srandmember),
+            Dispatch::Keys(set::srandmember),
         )
     },
     Command {
@@ -142,7 +149,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Pops randomly chosen members from a set.",
                 &[KEY, integer("count").since("3.2.0").optional()],
             ),
-            Run::Keys(set::spop),
+            Dispatch::Keys(set::spop),
         )
     },
     Command {
@@ -158,7 +165,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Moves a member between two sets.",
                 &[key_arg("source").at(0), key_arg("destination").at(1), MEMBER],
             ),
-            Run::Keys(set::smove),
+            Dispatch::Keys(set::smove),
         )
     },
     Command {
@@ -175,7 +182,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Computes the union of sets.",
                 &[KEY.multiple()],
             ),
-            Run::Keys(|context| set::joined(context, SetOperation::Union)),
+            Dispatch::Keys(|context| set::joined(context, SetOperation::Union)),
         )
     },
     Command {
@@ -192,7 +199,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Computes the intersection of sets.",
                 &[KEY.multiple()],
             ),
-            Run::Keys(|context| set::joined(context, SetOperation::Intersection)),
+            Dispatch::Keys(|context| set::joined(context, SetOperation::Intersection)),
         )
     },
     Command {
@@ -209,7 +216,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Computes the difference between the first set and the others.",
                 &[KEY.multiple()],
             ),
-            Run::Keys(|context| set::joined(context, SetOperation::Difference)),
+            Dispatch::Keys(|context| set::joined(context, SetOperation::Difference)),
         )
     },
     Command {
@@ -225,7 +232,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Computes the union of sets and stores it.",
                 &[TARGET, SOURCES],
             ),
-            Run::Keys(|context| set::joined_and_stored(context, SetOperation::Union)),
+            Dispatch::Keys(|context| set::joined_and_stored(context, SetOperation::Union)),
         )
     },
     Command {
@@ -241,7 +248,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Computes the intersection of sets and stores it.",
                 &[TARGET, SOURCES],
             ),
-            Run::Keys(|context| set::joined_and_stored(context, SetOperation::Intersection)),
+            Dispatch::Keys(|context| set::joined_and_stored(context, SetOperation::Intersection)),
         )
     },
     Command {
@@ -257,7 +264,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Computes the difference between the first set and the others and stores it.",
                 &[TARGET, SOURCES],
             ),
-            Run::Keys(|context| set::joined_and_stored(context, SetOperation::Difference)),
+            Dispatch::Keys(|context| set::joined_and_stored(context, SetOperation::Difference)),
         )
     },
     Command {
@@ -273,7 +280,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Counts the members in the intersection of sets.",
                 &[integer("numkeys"), KEY.multiple(), integer("limit").token("LIMIT").optional()],
             ),
-            Run::Keys(set::sintercard),
+            Dispatch::Keys(set::sintercard),
         )
     },
 ];

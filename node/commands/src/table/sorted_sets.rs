@@ -5,7 +5,7 @@ use super::row::{
 };
 use crate::collection::SetOperation;
 use crate::{
-    Arg, Categories, Command, Docs, Flags, InternalFlags, KeySpec, Routing, Run, sorted_set, sorted_set::combine,
+    Arg, Categories, Command, Dispatch, Docs, Flags, InternalFlags, KeySpec, Routing, sorted_set, sorted_set::combine,
 };
 
 const ADD_FAST: Flags = Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST);
@@ -44,7 +44,14 @@ const AGGREGATE: Arg =
         .optional();
 const ENDS: &[Arg] = &[pure_token("min", "MIN"), pure_token("max", "MAX")];
 
-const fn of(name: &'static str, arity: i16, flags: Flags, keys: &'static [KeySpec], docs: Docs, run: Run) -> Command {
+const fn of(
+    name: &'static str,
+    arity: i16,
+    flags: Flags,
+    keys: &'static [KeySpec],
+    docs: Docs,
+    dispatch: Dispatch,
+) -> Command {
     row(name, arity, flags, Categories::SORTED_SET, keys, docs, run)
 }
 
@@ -71,7 +78,7 @@ pub(super) const ROWS: &[Command] = &[
                 block("data", &[double("score"), MEMBER]).multiple(),
             ],
         ),
-        Run::Keys(sorted_set::zadd),
+        Dispatch::Keys(sorted_set::zadd),
     ),
     of(
         "zincrby",
@@ -79,7 +86,7 @@ pub(super) const ROWS: &[Command] = &[
         ADD_FAST,
         CHANGE,
         about("1.2.0", "O(log(N))", "Adds a number to a member's score.", &[KEY, integer("increment"), MEMBER]),
-        Run::Keys(sorted_set::zincrby),
+        Dispatch::Keys(sorted_set::zincrby),
     ),
     of(
         "zrem",
@@ -92,7 +99,7 @@ pub(super) const ROWS: &[Command] = &[
             "Removes members from a sorted set.",
             &[KEY, MEMBERS],
         ),
-        Run::Keys(sorted_set::zrem),
+        Dispatch::Keys(sorted_set::zrem),
     ),
     of(
         "zcard",
@@ -100,7 +107,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         READ_METADATA,
         about("1.2.0", "O(1)", "Counts the members of a sorted set.", &[KEY]),
-        Run::Keys(sorted_set::zcard),
+        Dispatch::Keys(sorted_set::zcard),
     ),
     of(
         "zscore",
@@ -108,7 +115,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         ACCESS,
         about("1.2.0", "O(1)", "Returns a member's score.", &[KEY, MEMBER]),
-        Run::Keys(sorted_set::zscore),
+        Dispatch::Keys(sorted_set::zscore),
     ),
     of(
         "zmscore",
@@ -121,7 +128,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns the scores of the given members.",
             &[KEY, MEMBERS],
         ),
-        Run::Keys(sorted_set::zmscore),
+        Dispatch::Keys(sorted_set::zmscore),
     ),
     of(
         "zrank",
@@ -134,7 +141,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns a member's rank, counting from the lowest score.",
             &[KEY, MEMBER, pure_token("withscore", "WITHSCORE").since("7.2.0").optional()],
         ),
-        Run::Keys(sorted_set::zrank),
+        Dispatch::Keys(sorted_set::zrank),
     ),
     of(
         "zrevrank",
@@ -147,7 +154,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns a member's rank, counting from the highest score.",
             &[KEY, MEMBER, pure_token("withscore", "WITHSCORE").since("7.2.0").optional()],
         ),
-        Run::Keys(sorted_set::zrevrank),
+        Dispatch::Keys(sorted_set::zrevrank),
     ),
     of(
         "zcount",
@@ -155,7 +162,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         ACCESS,
         about("2.0.0", "O(log(N))", "Counts the members in a score range.", &[KEY, double("min"), double("max")]),
-        Run::Keys(sorted_set::zcount),
+        Dispatch::Keys(sorted_set::zcount),
     ),
     of(
         "zlexcount",
@@ -168,7 +175,7 @@ pub(super) const ROWS: &[Command] = &[
             "Counts the members in a lexicographic range.",
             &[KEY, string_arg("min"), string_arg("max")],
         ),
-        Run::Keys(sorted_set::zlexcount),
+        Dispatch::Keys(sorted_set::zlexcount),
     ),
     of(
         "zrange",
@@ -181,7 +188,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns the members in a rank, score or lexicographic range.",
             &[KEY, string_arg("start"), string_arg("stop"), SORT_BY, REV, LIMIT, WITH_SCORES],
         ),
-        Run::Keys(sorted_set::zrange),
+        Dispatch::Keys(sorted_set::zrange),
     ),
     of(
         "zrevrange",
@@ -197,7 +204,7 @@ pub(super) const ROWS: &[Command] = &[
                 &[KEY, integer("start"), integer("stop"), WITH_SCORES],
             )
         },
-        Run::Keys(sorted_set::zrevrange),
+        Dispatch::Keys(sorted_set::zrevrange),
     ),
     of(
         "zrangebyscore",
@@ -213,7 +220,7 @@ pub(super) const ROWS: &[Command] = &[
                 &[KEY, double("min"), double("max"), WITH_SCORES, LIMIT],
             )
         },
-        Run::Keys(sorted_set::zrangebyscore),
+        Dispatch::Keys(sorted_set::zrangebyscore),
     ),
     of(
         "zrevrangebyscore",
@@ -229,7 +236,7 @@ pub(super) const ROWS: &[Command] = &[
                 &[KEY, double("max"), double("min"), WITH_SCORES, LIMIT],
             )
         },
-        Run::Keys(sorted_set::zrevrangebyscore),
+        Dispatch::Keys(sorted_set::zrevrangebyscore),
     ),
     of(
         "zrangebylex",
@@ -245,7 +252,7 @@ pub(super) const ROWS: &[Command] = &[
                 &[KEY, string_arg("min"), string_arg("max"), LIMIT],
             )
         },
-        Run::Keys(sorted_set::zrangebylex),
+        Dispatch::Keys(sorted_set::zrangebylex),
     ),
     of(
         "zrevrangebylex",
@@ -261,7 +268,7 @@ pub(super) const ROWS: &[Command] = &[
                 &[KEY, string_arg("max"), string_arg("min"), LIMIT],
             )
         },
-        Run::Keys(sorted_set::zrevrangebylex),
+        Dispatch::Keys(sorted_set::zrevrangebylex),
     ),
     Command {
         routing: Routing::SameSlot,
@@ -276,7 +283,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Copies a range of members to another key.",
                 &[TARGET, key_arg("source").at(1), string_arg("min"), string_arg("max"), SORT_BY, REV, LIMIT],
             ),
-            Run::Keys(sorted_set::zrangestore),
+            Dispatch::Keys(sorted_set::zrangestore),
         )
     },
     of(
@@ -290,7 +297,7 @@ pub(super) const ROWS: &[Command] = &[
             "Removes the members in a rank range.",
             &[KEY, integer("start"), integer("stop")],
         ),
-        Run::Keys(sorted_set::zremrangebyrank),
+        Dispatch::Keys(sorted_set::zremrangebyrank),
     ),
     of(
         "zremrangebyscore",
@@ -303,7 +310,7 @@ pub(super) const ROWS: &[Command] = &[
             "Removes the members in a score range.",
             &[KEY, double("min"), double("max")],
         ),
-        Run::Keys(sorted_set::zremrangebyscore),
+        Dispatch::Keys(sorted_set::zremrangebyscore),
     ),
     of(
         "zremrangebylex",
@@ -316,7 +323,7 @@ pub(super) const ROWS: &[Command] = &[
             "Removes the members in a lexicographic range.",
             &[KEY, string_arg("min"), string_arg("max")],
         ),
-        Run::Keys(sorted_set::zremrangebylex),
+        Dispatch::Keys(sorted_set::zremrangebylex),
     ),
     of(
         "zpopmin",
@@ -329,7 +336,7 @@ pub(super) const ROWS: &[Command] = &[
             "Pops the members with the lowest scores.",
             &[KEY, integer("count").optional()],
         ),
-        Run::Keys(sorted_set::zpopmin),
+        Dispatch::Keys(sorted_set::zpopmin),
     ),
     of(
         "zpopmax",
@@ -342,7 +349,7 @@ pub(super) const ROWS: &[Command] = &[
             "Pops the members with the highest scores.",
             &[KEY, integer("count").optional()],
         ),
-        Run::Keys(sorted_set::zpopmax),
+        Dispatch::Keys(sorted_set::zpopmax),
     ),
     Command {
         routing: Routing::Sequential,
@@ -357,7 +364,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Pops members from the first non-empty sorted set.",
                 &[integer("numkeys"), KEY.multiple(), oneof("where", ENDS), integer("count").token("COUNT").optional()],
             ),
-            Run::Keys(sorted_set::zmpop),
+            Dispatch::Keys(sorted_set::zmpop),
         )
     },
     Command {
@@ -373,7 +380,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Computes the union of sorted sets.",
                 &[integer("numkeys"), KEY.multiple(), WEIGHTS, AGGREGATE, WITH_SCORES],
             ),
-            Run::Keys(|context| combine::joined(context, SetOperation::Union)),
+            Dispatch::Keys(|context| combine::joined(context, SetOperation::Union)),
         )
     },
     Command {
@@ -389,7 +396,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Computes the intersection of sorted sets.",
                 &[integer("numkeys"), KEY.multiple(), WEIGHTS, AGGREGATE, WITH_SCORES],
             ),
-            Run::Keys(|context| combine::joined(context, SetOperation::Intersection)),
+            Dispatch::Keys(|context| combine::joined(context, SetOperation::Intersection)),
         )
     },
     Command {
@@ -406,7 +413,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Computes the difference between the first sorted set and the others.",
                 &[integer("numkeys"), KEY.multiple(), WITH_SCORES],
             ),
-            Run::Keys(|context| combine::joined(context, SetOperation::Difference)),
+            Dispatch::Keys(|context| combine::joined(context, SetOperation::Difference)),
         )
     },
     Command {
@@ -422,7 +429,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Computes the union of sorted sets and stores it.",
                 &[TARGET, integer("numkeys"), SOURCES, WEIGHTS, AGGREGATE],
             ),
-            Run::Keys(|context| combine::joined_and_stored(context, SetOperation::Union)),
+            Dispatch::Keys(|context| combine::joined_and_stored(context, SetOperation::Union)),
         )
     },
     Command {
@@ -438,7 +445,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Computes the intersection of sorted sets and stores it.",
                 &[TARGET, integer("numkeys"), SOURCES, WEIGHTS, AGGREGATE],
             ),
-            Run::Keys(|context| combine::joined_and_stored(context, SetOperation::Intersection)),
+            Dispatch::Keys(|context| combine::joined_and_stored(context, SetOperation::Intersection)),
         )
     },
     Command {
@@ -455,7 +462,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Computes the difference between the first sorted set and the others and stores it.",
                 &[TARGET, integer("numkeys"), SOURCES],
             ),
-            Run::Keys(|context| combine::joined_and_stored(context, SetOperation::Difference)),
+            Dispatch::Keys(|context| combine::joined_and_stored(context, SetOperation::Difference)),
         )
     },
     Command {
@@ -471,7 +478,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Counts the members in the intersection of sorted sets.",
                 &[integer("numkeys"), KEY.multiple(), integer("limit").token("LIMIT").optional()],
             ),
-            Run::Keys(combine::zintercard),
+            Dispatch::Keys(combine::zintercard),
         )
     },
     Command {
@@ -490,7 +497,7 @@ pub(super) const ROWS: &[Command] = &[
                     block("options", &[integer("count"), pure_token("withscores", "WITHSCORES").optional()]).optional(),
                 ],
             ),
-            Run::Keys(sorted_set::zrandmember),
+            Dispatch::Keys(sorted_set::zrandmember),
         )
     },
     Command {
@@ -512,7 +519,7 @@ pub(super) const ROWS: &[Command] = &[
                     integer("count").token("COUNT").optional(),
                 ],
             ),
-            Run::Keys(sorted_set::zscan),
+            Dispatch::Keys(sorted_set::zscan),
         )
     },
 ];

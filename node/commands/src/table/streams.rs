@@ -2,7 +2,7 @@
 
 use super::row::{KEY, arg, block, command, docs, integer, key_arg, keys, oneof, pure_token, row, string_arg};
 use crate::stream::{self, delete, groups, info, read};
-use crate::{Arg, Categories, Command, Docs, Find, Flags, Handler, KeySpec, Routing, Run};
+use crate::{Arg, Categories, Command, Dispatch, Docs, Find, Flags, Handler, KeySpec, Routing};
 
 const WRITE: Flags = Flags::WRITE;
 const WRITE_FAST: Flags = WRITE.or(Flags::FAST);
@@ -43,7 +43,14 @@ const REFERENCES: Arg = oneof(
 const IDS: Arg = block("ids", &[integer("numids"), ID.multiple()]).token("IDS");
 const READ_FROM: Arg = block("streams", &[key_arg("key").at(0).multiple(), ID.multiple()]).token("STREAMS");
 
-const fn of(name: &'static str, arity: i16, flags: Flags, keys: &'static [KeySpec], docs: Docs, run: Run) -> Command {
+const fn of(
+    name: &'static str,
+    arity: i16,
+    flags: Flags,
+    keys: &'static [KeySpec],
+    docs: Docs,
+    dispatch: Dispatch,
+) -> Command {
     row(name, arity, flags, Categories::STREAM, keys, docs, run)
 }
 
@@ -52,7 +59,14 @@ const fn about(since: &'static str, complexity: &'static str, summary: &'static 
 }
 
 /// Builds the command table entry for a subcommand whose key follows the subcommand name.
-const fn sub(name: &'static str, arity: i16, flags: Flags, how: &'static [KeySpec], docs: Docs, run: Run) -> Command {
+const fn sub(
+    name: &'static str,
+    arity: i16,
+    flags: Flags,
+    how: &'static [KeySpec],
+    docs: Docs,
+    dispatch: Dispatch,
+) -> Command {
     row(name, arity, flags, Categories::STREAM, how, docs, run)
 }
 
@@ -84,7 +98,7 @@ pub(super) const ROWS: &[Command] = &[
                     block("data", &[string_arg("field"), string_arg("value")]).multiple(),
                 ],
             ),
-            Run::Keys(stream::xadd),
+            Dispatch::Keys(stream::xadd),
         )
     },
     of(
@@ -93,7 +107,7 @@ pub(super) const ROWS: &[Command] = &[
         READ_FAST,
         READ_METADATA,
         about("5.0.0", "O(1)", "Counts the entries in a stream.", &[KEY]),
-        Run::Keys(stream::xlen),
+        Dispatch::Keys(stream::xlen),
     ),
     of(
         "xrange",
@@ -106,7 +120,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns the stream entries in an ID range.",
             &[KEY, string_arg("start"), string_arg("end"), COUNT],
         ),
-        Run::Keys(stream::xrange),
+        Dispatch::Keys(stream::xrange),
     ),
     of(
         "xrevrange",
@@ -119,7 +133,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns the stream entries in an ID range, newest first.",
             &[KEY, string_arg("end"), string_arg("start"), COUNT],
         ),
-        Run::Keys(stream::xrevrange),
+        Dispatch::Keys(stream::xrevrange),
     ),
     Command {
         keys: STREAMS,
@@ -130,7 +144,7 @@ pub(super) const ROWS: &[Command] = &[
             "Reads the entries after a given ID from each stream, optionally blocking until there are some.",
             &[COUNT, BLOCK, READ_FROM],
         ),
-        ..command("xread", -4, READ.or(WAIT), Categories::STREAM, Run::Keys(read::xread))
+        ..command("xread", -4, READ.or(WAIT), Categories::STREAM, Dispatch::Keys(read::xread))
     },
     Command {
         keys: STREAMS,
@@ -149,7 +163,7 @@ pub(super) const ROWS: &[Command] = &[
                 READ_FROM,
             ],
         ),
-        ..command("xreadgroup", -7, WRITE.or(WAIT), Categories::STREAM, Run::Keys(read::xreadgroup))
+        ..command("xreadgroup", -7, WRITE.or(WAIT), Categories::STREAM, Dispatch::Keys(read::xreadgroup))
     },
     Command {
         tips: NONDETERMINISTIC,
@@ -164,7 +178,7 @@ pub(super) const ROWS: &[Command] = &[
                 "Removes the oldest entries from a stream.",
                 &[KEY, block("trim", TRIM), REFERENCES.since("8.2.0")],
             ),
-            Run::Keys(stream::xtrim),
+            Dispatch::Keys(stream::xtrim),
         )
     },
     of(
@@ -173,7 +187,7 @@ pub(super) const ROWS: &[Command] = &[
         WRITE_FAST,
         DELETE,
         about("5.0.0", "O(1) for each entry", "Removes entries from a stream by ID.", &[KEY, ID.multiple()]),
-        Run::Keys(stream::xdel),
+        Dispatch::Keys(stream::xdel),
     ),
     of(
         "xdelex",
@@ -186,7 +200,7 @@ pub(super) const ROWS: &[Command] = &[
             "Removes entries from a stream, taking its consumer groups into account.",
             &[KEY, REFERENCES, IDS],
         ),
-        Run::Keys(delete::xdelex),
+        Dispatch::Keys(delete::xdelex),
     ),
     of(
         "xackdel",
@@ -199,7 +213,7 @@ pub(super) const ROWS: &[Command] = &[
             "Acknowledges entries for a consumer group and removes them from the stream.",
             &[KEY, GROUP, REFERENCES, IDS],
         ),
-        Run::Keys(delete::xackdel),
+        Dispatch::Keys(delete::xackdel),
     ),
     of(
         "xsetid",
@@ -217,7 +231,7 @@ pub(super) const ROWS: &[Command] = &[
                 string_arg("max-deleted-id").token("MAXDELETEDID").optional(),
             ],
         ),
-        Run::Keys(stream::xsetid),
+        Dispatch::Keys(stream::xsetid),
     ),
     of(
         "xack",
@@ -230,7 +244,7 @@ pub(super) const ROWS: &[Command] = &[
             "Acknowledges entries that were delivered to a consumer group.",
             &[KEY, GROUP, ID.multiple()],
         ),
-        Run::Keys(groups::xack),
+        Dispatch::Keys(groups::xack),
     ),
     Command {
         tips: NONDETERMINISTIC,
@@ -259,7 +273,7 @@ pub(super) const ROWS: &[Command] = &[
                     .optional(),
                 ],
             ),
-            Run::Keys(groups::xpending),
+            Dispatch::Keys(groups::xpending),
         )
     },
     Command {
@@ -287,7 +301,7 @@ pub(super) const ROWS: &[Command] = &[
                     string_arg("lastid").token("LASTID").optional(),
                 ],
             ),
-            Run::Keys(groups::xclaim),
+            Dispatch::Keys(groups::xclaim),
         )
     },
     Command {
@@ -311,12 +325,12 @@ pub(super) const ROWS: &[Command] = &[
                     pure_token("justid", "JUSTID").optional(),
                 ],
             ),
-            Run::Keys(groups::xautoclaim),
+            Dispatch::Keys(groups::xautoclaim),
         )
     },
     Command {
         docs: about("5.0.0", "Depends on subcommand.", "Groups the subcommands that manage consumer groups.", &[]),
-        ..command("xgroup", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
+        ..command("xgroup", -2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::Container))
     },
     sub(
         "xgroup|create",
@@ -329,7 +343,7 @@ pub(super) const ROWS: &[Command] = &[
             "Adds a consumer group to a stream.",
             &[KEY, GROUP, NEW_ID, pure_token("mkstream", "MKSTREAM").optional(), ENTRIES_READ],
         ),
-        Run::Keys(groups::xgroup_create),
+        Dispatch::Keys(groups::xgroup_create),
     ),
     sub(
         "xgroup|setid",
@@ -342,7 +356,7 @@ pub(super) const ROWS: &[Command] = &[
             "Sets the ID of the last entry delivered to a group.",
             &[KEY, GROUP, NEW_ID, ENTRIES_READ],
         ),
-        Run::Keys(groups::xgroup_setid),
+        Dispatch::Keys(groups::xgroup_setid),
     ),
     sub(
         "xgroup|destroy",
@@ -350,7 +364,7 @@ pub(super) const ROWS: &[Command] = &[
         WRITE,
         SUB_DELETE,
         about("5.0.0", "O(N) where N is the number of pending entries", "Deletes a consumer group.", &[KEY, GROUP]),
-        Run::Keys(groups::xgroup_destroy),
+        Dispatch::Keys(groups::xgroup_destroy),
     ),
     sub(
         "xgroup|createconsumer",
@@ -358,7 +372,7 @@ pub(super) const ROWS: &[Command] = &[
         ADD,
         SUB_INSERT,
         about("6.2.0", "O(1)", "Adds a consumer to a group.", &[KEY, GROUP, CONSUMER]),
-        Run::Keys(groups::xgroup_createconsumer),
+        Dispatch::Keys(groups::xgroup_createconsumer),
     ),
     sub(
         "xgroup|delconsumer",
@@ -366,15 +380,15 @@ pub(super) const ROWS: &[Command] = &[
         WRITE,
         SUB_DELETE,
         about("5.0.0", "O(1)", "Removes a consumer and its pending entries from a group.", &[KEY, GROUP, CONSUMER]),
-        Run::Keys(groups::xgroup_delconsumer),
+        Dispatch::Keys(groups::xgroup_delconsumer),
     ),
     Command {
         docs: about("5.0.0", "O(1)", "Describes the XGROUP subcommands.", &[]),
-        ..command("xgroup|help", 2, HELP, Categories::STREAM, Run::Keys(groups::xgroup_help))
+        ..command("xgroup|help", 2, HELP, Categories::STREAM, Dispatch::Keys(groups::xgroup_help))
     },
     Command {
         docs: about("5.0.0", "Depends on subcommand.", "Groups the subcommands that inspect streams.", &[]),
-        ..command("xinfo", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
+        ..command("xinfo", -2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::Container))
     },
     Command {
         tips: NONDETERMINISTIC,
@@ -384,7 +398,7 @@ pub(super) const ROWS: &[Command] = &[
             READ,
             SUB_READ,
             about("5.0.0", "O(1)", "Describes the consumers in a group.", &[KEY, GROUP]),
-            Run::Keys(info::xinfo_consumers),
+            Dispatch::Keys(info::xinfo_consumers),
         )
     },
     sub(
@@ -393,7 +407,7 @@ pub(super) const ROWS: &[Command] = &[
         READ,
         SUB_READ,
         about("5.0.0", "O(1)", "Describes a stream's consumer groups.", &[KEY]),
-        Run::Keys(info::xinfo_groups),
+        Dispatch::Keys(info::xinfo_groups),
     ),
     sub(
         "xinfo|stream",
@@ -406,10 +420,10 @@ pub(super) const ROWS: &[Command] = &[
             "Describes a stream.",
             &[KEY, block("full-block", &[pure_token("full", "FULL"), COUNT]).optional()],
         ),
-        Run::Keys(info::xinfo_stream),
+        Dispatch::Keys(info::xinfo_stream),
     ),
     Command {
         docs: about("5.0.0", "O(1)", "Describes the XINFO subcommands.", &[]),
-        ..command("xinfo|help", 2, HELP, Categories::STREAM, Run::Keys(info::xinfo_help))
+        ..command("xinfo|help", 2, HELP, Categories::STREAM, Dispatch::Keys(info::xinfo_help))
     },
 ];

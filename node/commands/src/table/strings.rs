@@ -3,7 +3,7 @@
 use super::row::{
     KEY, block, command, counted_keys, docs, double, integer, keys, oneof, pure_token, string_arg, unix_time,
 };
-use crate::{Arg, Categories, Command, Docs, Flags, KeySpec, Merge, Routing, Run, string};
+use crate::{Arg, Categories, Command, Dispatch, Docs, Flags, KeySpec, Merge, Routing, string};
 
 const EX: Arg = integer("seconds").token("EX");
 const PX: Arg = integer("milliseconds").token("PX");
@@ -18,7 +18,7 @@ pub(super) const ROWS: &[Command] = &[
         keys: &[keys(1, 0, 1, &["RO", "access"])],
         routing: Routing::Single,
         docs: docs("string", "1.0.0", "O(1)", "Returns the string stored at a key.", &[KEY]),
-        ..command("get", 2, Flags::READONLY.or(Flags::FAST), Categories::STRING, Run::Keys(string::get))
+        ..command("get", 2, Flags::READONLY.or(Flags::FAST), Categories::STRING, Dispatch::Keys(string::get))
     },
     Command {
         keys: &[KeySpec {
@@ -65,7 +65,7 @@ pub(super) const ROWS: &[Command] = &[
                 integer("token").token("LEASE").optional(),
             ],
         ),
-        ..command("set", -3, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Run::Keys(string::set))
+        ..command("set", -3, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Dispatch::Keys(string::set))
     },
     Command {
         keys: &[KeySpec {
@@ -80,13 +80,13 @@ pub(super) const ROWS: &[Command] = &[
             "Returns a key's value and optionally changes its expiry.",
             &[KEY, oneof("expiration", &[EX, PX, EXAT, PXAT, pure_token("persist", "PERSIST")]).optional()],
         ),
-        ..command("getex", -2, Flags::WRITE.or(Flags::FAST), Categories::STRING, Run::Keys(string::getex))
+        ..command("getex", -2, Flags::WRITE.or(Flags::FAST), Categories::STRING, Dispatch::Keys(string::getex))
     },
     Command {
         keys: &[keys(1, 0, 1, &["RW", "access", "delete"])],
         routing: Routing::Single,
         docs: docs("string", "6.2.0", "O(1)", "Deletes a key and returns its value.", &[KEY]),
-        ..command("getdel", 2, Flags::WRITE.or(Flags::FAST), Categories::STRING, Run::Keys(string::getdel))
+        ..command("getdel", 2, Flags::WRITE.or(Flags::FAST), Categories::STRING, Dispatch::Keys(string::getdel))
     },
     Command {
         keys: &[keys(1, 0, 1, &["RW", "access", "update"])],
@@ -106,7 +106,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
             Categories::STRING,
-            Run::Keys(string::getset),
+            Dispatch::Keys(string::getset),
         )
     },
     Command {
@@ -122,7 +122,7 @@ pub(super) const ROWS: &[Command] = &[
                 &[KEY, integer("seconds"), string_arg("value")],
             )
         },
-        ..command("setex", 4, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Run::Keys(string::setex))
+        ..command("setex", 4, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Dispatch::Keys(string::setex))
     },
     Command {
         keys: &[keys(1, 0, 1, &["OW", "update"])],
@@ -137,7 +137,7 @@ pub(super) const ROWS: &[Command] = &[
                 &[KEY, integer("milliseconds"), string_arg("value")],
             )
         },
-        ..command("psetex", 4, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Run::Keys(string::psetex))
+        ..command("psetex", 4, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Dispatch::Keys(string::psetex))
     },
     Command {
         keys: &[keys(1, 0, 1, &["OW", "insert"])],
@@ -157,7 +157,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
             Categories::STRING,
-            Run::Keys(string::setnx),
+            Dispatch::Keys(string::setnx),
         )
     },
     Command {
@@ -170,7 +170,7 @@ pub(super) const ROWS: &[Command] = &[
             "Deletes a key if it holds the given value.",
             &[KEY, string_arg("value")],
         ),
-        ..command("delifeq", 3, Flags::WRITE.or(Flags::FAST), Categories::STRING, Run::Keys(string::delifeq))
+        ..command("delifeq", 3, Flags::WRITE.or(Flags::FAST), Categories::STRING, Dispatch::Keys(string::delifeq))
     },
     Command {
         keys: &[keys(1, -1, 1, &["RO", "access"])],
@@ -183,7 +183,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns the values of several keys.",
             &[KEY.multiple()],
         ),
-        ..command("mget", -2, Flags::READONLY.or(Flags::FAST), Categories::STRING, Run::Keys(string::mget))
+        ..command("mget", -2, Flags::READONLY.or(Flags::FAST), Categories::STRING, Dispatch::Keys(string::mget))
     },
     Command {
         keys: &[keys(1, -1, 2, &["OW", "update"])],
@@ -196,7 +196,7 @@ pub(super) const ROWS: &[Command] = &[
             "Sets the values of several keys.",
             &[block("data", &[KEY, string_arg("value")]).multiple()],
         ),
-        ..command("mset", -3, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Run::Keys(string::mset))
+        ..command("mset", -3, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Dispatch::Keys(string::mset))
     },
     Command {
         keys: &[keys(1, -1, 2, &["OW", "insert"])],
@@ -208,7 +208,7 @@ pub(super) const ROWS: &[Command] = &[
             "Sets the values of several keys if none of them exists.",
             &[block("data", &[KEY, string_arg("value")]).multiple()],
         ),
-        ..command("msetnx", -3, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Run::Keys(string::msetnx))
+        ..command("msetnx", -3, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Dispatch::Keys(string::msetnx))
     },
     Command {
         keys: &[keys(1, 0, 1, &["RW", "access", "update"])],
@@ -219,7 +219,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
             Categories::STRING,
-            Run::Keys(string::incr),
+            Dispatch::Keys(string::incr),
         )
     },
     Command {
@@ -237,7 +237,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
             Categories::STRING,
-            Run::Keys(string::incrby),
+            Dispatch::Keys(string::incrby),
         )
     },
     Command {
@@ -255,7 +255,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
             Categories::STRING,
-            Run::Keys(string::incrbyfloat),
+            Dispatch::Keys(string::incrbyfloat),
         )
     },
     Command {
@@ -273,7 +273,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
             Categories::STRING,
-            Run::Keys(string::decr),
+            Dispatch::Keys(string::decr),
         )
     },
     Command {
@@ -291,7 +291,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
             Categories::STRING,
-            Run::Keys(string::decrby),
+            Dispatch::Keys(string::decrby),
         )
     },
     Command {
@@ -309,14 +309,14 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
             Categories::STRING,
-            Run::Keys(string::append),
+            Dispatch::Keys(string::append),
         )
     },
     Command {
         keys: &[keys(1, 0, 1, &["RO"])],
         routing: Routing::Single,
         docs: docs("string", "2.2.0", "O(1)", "Returns the length of a key's value in bytes.", &[KEY]),
-        ..command("strlen", 2, Flags::READONLY.or(Flags::FAST), Categories::STRING, Run::Keys(string::strlen))
+        ..command("strlen", 2, Flags::READONLY.or(Flags::FAST), Categories::STRING, Dispatch::Keys(string::strlen))
     },
     Command {
         keys: &[keys(1, 0, 1, &["RO", "access"])],
@@ -328,7 +328,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns a byte range of a key's value.",
             &[KEY, integer("start"), integer("end")],
         ),
-        ..command("getrange", 4, Flags::READONLY, Categories::STRING, Run::Keys(string::getrange))
+        ..command("getrange", 4, Flags::READONLY, Categories::STRING, Dispatch::Keys(string::getrange))
     },
     Command {
         keys: &[keys(1, 0, 1, &["RO", "access"])],
@@ -343,7 +343,7 @@ pub(super) const ROWS: &[Command] = &[
                 &[KEY, integer("start"), integer("end")],
             )
         },
-        ..command("substr", 4, Flags::READONLY, Categories::STRING, Run::Keys(string::substr))
+        ..command("substr", 4, Flags::READONLY, Categories::STRING, Dispatch::Keys(string::substr))
     },
     Command {
         keys: &[keys(1, 0, 1, &["RW", "update"])],
@@ -355,7 +355,7 @@ pub(super) const ROWS: &[Command] = &[
             "Overwrites a key's value starting at an offset, padding with zero bytes if needed.",
             &[KEY, integer("offset"), string_arg("value")],
         ),
-        ..command("setrange", 4, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Run::Keys(string::setrange))
+        ..command("setrange", 4, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Dispatch::Keys(string::setrange))
     },
     Command {
         keys: &[KeySpec { step: 2, ..counted_keys(1, &["OW", "update"]) }],
@@ -378,7 +378,7 @@ pub(super) const ROWS: &[Command] = &[
             -4,
             Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLE_KEYS),
             Categories::STRING,
-            Run::Keys(string::msetex),
+            Dispatch::Keys(string::msetex),
         )
     },
     Command {
@@ -391,7 +391,7 @@ pub(super) const ROWS: &[Command] = &[
             "Deletes a key, optionally depending on its value or digest.",
             &[KEY, oneof("condition", &[string_arg("ifeq-value").token("IFEQ"), IFNE, IFDEQ, IFDNE]).optional()],
         ),
-        ..command("delex", -2, Flags::WRITE.or(Flags::FAST), Categories::STRING, Run::Keys(string::delex))
+        ..command("delex", -2, Flags::WRITE.or(Flags::FAST), Categories::STRING, Dispatch::Keys(string::delex))
     },
     Command {
         keys: &[keys(1, 0, 1, &["RO", "access"])],
@@ -403,7 +403,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns the XXH3 hash of a key's value.",
             &[KEY],
         ),
-        ..command("digest", 2, Flags::READONLY.or(Flags::FAST), Categories::STRING, Run::Keys(string::digest))
+        ..command("digest", 2, Flags::READONLY.or(Flags::FAST), Categories::STRING, Dispatch::Keys(string::digest))
     },
     Command {
         keys: &[keys(1, 0, 1, &["RW", "access", "update"])],
@@ -428,7 +428,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
             Categories::STRING,
-            Run::Keys(string::increx),
+            Dispatch::Keys(string::increx),
         )
     },
 ];

@@ -1,7 +1,7 @@
 //! Command table rows for tags and invalidation, which Redis does not have.
 
 use super::row::{KEY, command, docs, keys, oneof, pure_token, string_arg};
-use crate::{Categories, Command, Flags, Handler, InternalFlags, Merge, Routing, Run};
+use crate::{Categories, Command, Dispatch, Flags, Handler, InternalFlags, Merge, Routing};
 use dcache_keyspace::tag;
 
 const TAG: super::super::Arg = string_arg("tag").multiple();
@@ -15,7 +15,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that manage a key's tags.",
             &[],
         ),
-        ..command("tag", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
+        ..command("tag", -2, Flags::NONE, Categories::NONE, Dispatch::Node(Handler::Container))
     },
     Command {
         keys: &[keys(2, 0, 1, &["RW", "update"])],
@@ -27,7 +27,7 @@ pub(super) const ROWS: &[Command] = &[
             "Adds tags to a key and returns how many were new.",
             &[KEY, TAG],
         ),
-        ..command("tag|add", -4, Flags::WRITE.or(Flags::DENYOOM), Categories::KEYSPACE, Run::Keys(tag::add))
+        ..command("tag|add", -4, Flags::WRITE.or(Flags::DENYOOM), Categories::KEYSPACE, Dispatch::Keys(tag::add))
     },
     Command {
         keys: &[keys(2, 0, 1, &["RO", "access"])],
@@ -39,7 +39,7 @@ pub(super) const ROWS: &[Command] = &[
             "Serializes a key's tags for the TAGDUMP option of SET.",
             &[KEY],
         ),
-        ..command("tag|dump", 3, Flags::READONLY, Categories::KEYSPACE, Run::Keys(tag::dump))
+        ..command("tag|dump", 3, Flags::READONLY, Categories::KEYSPACE, Dispatch::Keys(tag::dump))
     },
     Command {
         keys: &[keys(2, 0, 1, &["RO", "access"])],
@@ -51,7 +51,7 @@ pub(super) const ROWS: &[Command] = &[
             "Counts how many of the given tags a key has.",
             &[KEY, TAG],
         ),
-        ..command("tag|has", -4, Flags::READONLY, Categories::KEYSPACE, Run::Keys(tag::has))
+        ..command("tag|has", -4, Flags::READONLY, Categories::KEYSPACE, Dispatch::Keys(tag::has))
     },
     Command {
         keys: &[keys(2, 0, 1, &["RW", "update"])],
@@ -63,11 +63,11 @@ pub(super) const ROWS: &[Command] = &[
             "Removes tags from a key and returns how many were removed.",
             &[KEY, TAG],
         ),
-        ..command("tag|remove", -4, Flags::WRITE, Categories::KEYSPACE, Run::Keys(tag::remove))
+        ..command("tag|remove", -4, Flags::WRITE, Categories::KEYSPACE, Dispatch::Keys(tag::remove))
     },
     Command {
         docs: docs("generic", "0.1.0", "O(1)", "Describes the TAG subcommands.", &[]),
-        ..command("tag|help", 2, Flags::LOADING.or(Flags::STALE), Categories::KEYSPACE, Run::Keys(tag::help))
+        ..command("tag|help", 2, Flags::LOADING.or(Flags::STALE), Categories::KEYSPACE, Dispatch::Keys(tag::help))
     },
     Command {
         keys: &[keys(1, -1, 1, &["RW", "update"])],
@@ -80,7 +80,7 @@ pub(super) const ROWS: &[Command] = &[
             "Marks values as stale: one reader refreshes each value while the others still get the old one.",
             &[KEY.multiple()],
         ),
-        ..command("stale", -2, Flags::WRITE, Categories::KEYSPACE, Run::Keys(tag::stale))
+        ..command("stale", -2, Flags::WRITE, Categories::KEYSPACE, Dispatch::Keys(tag::stale))
     },
     Command {
         internal_flags: InternalFlags::INVALIDATES.or(InternalFlags::NOT_QUEUED),
@@ -102,7 +102,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::NOSCRIPT,
             Categories::KEYSPACE.or(Categories::WRITE).or(Categories::DANGEROUS),
-            Run::Node(Handler::Invalidate),
+            Dispatch::Node(Handler::Invalidate),
         )
     },
 ];

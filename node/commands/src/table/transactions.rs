@@ -1,7 +1,7 @@
 //! Command table rows for transactions.
 
 use super::row::{command, docs, key_arg, keys};
-use crate::{Categories, Command, Flags, Handler, InternalFlags, Routing, Run};
+use crate::{Categories, Command, Dispatch, Flags, Handler, InternalFlags, Routing};
 
 const FLAGS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST).or(Flags::ALLOW_BUSY);
 
@@ -15,7 +15,7 @@ pub(super) const ROWS: &[Command] = &[
             "Begins a transaction: subsequent commands are queued until EXEC.",
             &[],
         ),
-        ..command("multi", 1, FLAGS, Categories::TRANSACTION, Run::Node(Handler::Multi))
+        ..command("multi", 1, FLAGS, Categories::TRANSACTION, Dispatch::Node(Handler::Multi))
     },
     Command {
         internal_flags: InternalFlags::EXEC.or(InternalFlags::NEVER_QUEUED),
@@ -32,7 +32,7 @@ pub(super) const ROWS: &[Command] = &[
             1,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::TRANSACTION,
-            Run::Node(Handler::Exec),
+            Dispatch::Node(Handler::Exec),
         )
     },
     Command {
@@ -44,7 +44,7 @@ pub(super) const ROWS: &[Command] = &[
             "Cancels the transaction and drops its queued commands.",
             &[],
         ),
-        ..command("discard", 1, FLAGS, Categories::TRANSACTION, Run::Node(Handler::Discard))
+        ..command("discard", 1, FLAGS, Categories::TRANSACTION, Dispatch::Node(Handler::Discard))
     },
     Command {
         internal_flags: InternalFlags::NEVER_QUEUED,
@@ -57,11 +57,11 @@ pub(super) const ROWS: &[Command] = &[
             "Aborts the next transaction if any of the keys changes before EXEC.",
             &[key_arg("key").at(0).multiple()],
         ),
-        ..command("watch", -2, FLAGS, Categories::TRANSACTION, Run::Node(Handler::Watch))
+        ..command("watch", -2, FLAGS, Categories::TRANSACTION, Dispatch::Node(Handler::Watch))
     },
     Command {
         internal_flags: InternalFlags::TRANSACTION,
         docs: docs("transactions", "2.2.0", "O(1)", "Stops watching all keys.", &[]),
-        ..command("unwatch", 1, FLAGS, Categories::TRANSACTION, Run::Node(Handler::Unwatch))
+        ..command("unwatch", 1, FLAGS, Categories::TRANSACTION, Dispatch::Node(Handler::Unwatch))
     },
 ];

@@ -12,7 +12,7 @@ use super::{CommandContext, dispatch};
 use crate::handlers::ClientState;
 use crate::isolation::{check_pin_fence, is_refusal};
 use crate::node::Node;
-use dcache_commands::{Command, InternalFlags, Routing, Run, keys_of, written_keys};
+use dcache_commands::{Command, Dispatch, InternalFlags, Routing, keys_of, written_keys};
 use dcache_engine::Overdraft;
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
@@ -180,7 +180,7 @@ impl<'a> Invocation<'a> {
     fn run_command(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
         match self.writes_one_entry() {
             true => self.run_checked(client, out),
-            false => self.site.node.replication().write_log.as_unit(|| self.run_several(client, out)),
+            false => self.site.node.replication().write_log.as_mini_transaction(|| self.run_several(client, out)),
         }
     }
 
@@ -192,10 +192,10 @@ impl<'a> Invocation<'a> {
         replication.check_disk(view, command, args, database)?;
 
         let start = out.len();
-        match command.run {
-            Run::Keys(_) => self.run_command(client, out)?,
+        match command.dispatch {
+            Dispatch::Keys(_) => self.run_command(client, out)?,
             // A memcached command writes an item and its metadata.
-            Run::Node(_) => replication.write_log.as_unit(|| self.run_command(client, out))?,
+            Dispatch::Node(_) => replication.write_log.as_mini_transaction(|| self.run_command(client, out))?,
         }
 
         if replication.write_log.is_on() {
@@ -307,9 +307,9 @@ impl<'a> Invocation<'a> {
     #[inline]
     fn call_handler(&self, client: &mut ClientState, out: &mut Vec<u8>) -> Result<(), WireError> {
         let start = out.len();
-        let result = match self.command.run {
-            Run::Keys(run) => run(&mut self.context(client, out).keys()),
-            Run::Node(handler) => dispatch::resolve(handler)(&mut self.context(client, out)),
+        let result = match self.command.dispatch {
+            Dispatch::Keys(run) => run(&mut self.context(client, out).keys()),
+            Dispatch::Node(handler) => dispatch::resolve(handler)(&mut self.context(client, out)),
         };
 
         if self.site.node.keyspace.events.has_subscribers() {

@@ -17,7 +17,7 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::{NodeId, PartitionId};
 use dcache_replication::commit::message::{Locking, Message, Response, Status, Step, Timing, Work, calls_in};
-use dcache_replication::commit::{Anchor, ChainId, Cut, Deciders, RoundId};
+use dcache_replication::commit::{Anchor, Cut, Deciders, LaneId, RoundId};
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::locks::Holder;
 use dcache_state::sub_request::ForwardError;
@@ -112,7 +112,8 @@ pub(super) fn poll_batches(cx: &RoundContext<'_>, header: DataHeader, parts: &mu
     parts.iter().all(|part| part.result.is_some())
 }
 
-/// Returns whether a round may have changed the keys of one batch while another was being read. They were sent at `began`.
+/// Returns whether a round may have changed the keys of one batch while another was being read. They were sent at
+/// `began`.
 pub(super) fn may_be_torn(cx: &RoundContext<'_>, began: Duration, parts: &[Part]) -> bool {
     // The margin covers a difference in the rates of the nodes' clocks.
     let took = cx.since(began).as_micros() * 17 / 16 + 2;
@@ -208,9 +209,9 @@ impl Round {
 
     fn id(&mut self, node: &Node) -> RoundId {
         *self.id.get_or_insert_with(|| {
-            let (number, seq) = node.rounds.chains.lock().open();
+            let (number, seq) = node.rounds.lanes.lock().open();
             let config = node.config();
-            RoundId { chain: ChainId { number, node: config.id, incarnation: config.incarnation }, seq }
+            RoundId { lane: LaneId { number, node: config.id, incarnation: config.incarnation }, seq }
         })
     }
 
@@ -260,7 +261,8 @@ impl Round {
     }
 
     /// Runs the prepare phase: sends a step to the node of each part. Returns `true` once all have a result, or once
-    /// one has an abort cause, which becomes the round's. The abort causes of a pipeline's parts are left to the caller.
+    /// one has an abort cause, which becomes the round's. The abort causes of a pipeline's parts are left to the
+    /// caller.
     pub fn poll_prepare(
         &mut self,
         cx: &RoundContext<'_>,
@@ -405,8 +407,8 @@ impl Round {
         self.ask_deciders(cx, cut, has_asked);
     }
 
-    /// Starts the commit of a round without an anchor, or decides it at once if it has no remote participant. `has_asked` is
-    /// set if a step has already carried the commit.
+    /// Starts the commit of a round without an anchor, or decides it at once if it has no remote participant.
+    /// `has_asked` is set if a step has already carried the commit.
     fn ask_deciders(&mut self, cx: &RoundContext<'_>, cut: Cut, has_asked: bool) {
         let (Some(id), Some(deciders), false) = (self.id, &self.deciders, self.remotes.is_empty()) else {
             self.deciders = None;
@@ -453,7 +455,7 @@ impl Round {
         );
 
         if let Some(id) = self.id {
-            cx.node.rounds.chains.lock().decide(id, cut);
+            cx.node.rounds.lanes.lock().decide(id, cut);
         }
         if matches!(self.stage, Stage::Deciding(_)) {
             cx.node.rounds.queues.note_commit(cx.since(self.since));
@@ -559,7 +561,7 @@ impl Round {
         }
     }
 
-    /// Closes the round's chain once all participants have replied and the wait for the end records is over.
+    /// Closes the round's lane once all participants have replied and the wait for the end records is over.
     fn poll_close(&mut self, cx: &RoundContext<'_>, cut: Cut) -> Option<Cut> {
         match &mut self.stage {
             Stage::Ending(_, confirmation) if self.remotes.iter().all(|remote| remote.call.is_none()) => {
@@ -573,7 +575,7 @@ impl Round {
                 self.has_ended_everywhere = is_over;
 
                 if let Some(id) = self.id {
-                    cx.node.rounds.chains.lock().close(id, cut != Cut::ABORT && !is_over, cx.now);
+                    cx.node.rounds.lanes.lock().close(id, cut != Cut::ABORT && !is_over, cx.now);
                 }
 
                 self.stage = Stage::Closed(cut);

@@ -23,7 +23,7 @@ use dcache_replication::groups::Group;
 use dcache_replication::guard::StrongKeys;
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_replication::undo::{Ending, UndoLog};
-use dcache_replication::write_log::unit::Unit;
+use dcache_replication::write_log::mini_transaction::MiniTransaction;
 use dcache_state::locks::{Claim, Denial, Grant, Holder, Lock, OnConflict};
 use dcache_state::view::View;
 use std::collections::BTreeSet;
@@ -48,7 +48,7 @@ pub(crate) struct Participant {
     /// The hold on the log of the partition that a script has written, until its undo data is logged.
     group: Option<Group>,
     /// The changes in the write log that count only once the participant has ended.
-    unit: Unit,
+    mini_transaction: MiniTransaction,
     /// The events of the tentative changes, and the changed keys on which clients are blocked.
     pub events: Vec<KeyEvent>,
     ready: Vec<WaitedKey>,
@@ -72,7 +72,7 @@ impl Participant {
             deferred: None,
             undo: None,
             group: None,
-            unit: Unit::default(),
+            mini_transaction: MiniTransaction::default(),
             events: Vec::new(),
             ready: Vec::new(),
             counted: Vec::new(),
@@ -93,7 +93,7 @@ impl Participant {
         undo.log_earlier(cx.node.replication(), cx.view)?;
 
         if anchor.is_some() {
-            cx.node.replication().write_log.dissolve_unit(&mut self.unit);
+            cx.node.replication().write_log.dissolve_mini_transaction(&mut self.mini_transaction);
         }
         self.close_group(cx.node);
         Ok(())
@@ -197,8 +197,8 @@ impl Participant {
         }
     }
 
-    /// Adds the round's log entries to the commit waits. Strong reads must also hold through a failover, so in a cluster
-    /// with strong namespaces, the round is first logged in every replicated partition in use.
+    /// Adds the round's log entries to the commit waits. Strong reads must also hold through a failover, so in a
+    /// cluster with strong namespaces, the round is first logged in every replicated partition in use.
     pub fn enlist(&mut self, cx: &RoundContext<'_>) -> Result<(), WireError> {
         let Some(undo) = &mut self.undo else { return Ok(()) };
         let replication = cx.node.replication();
@@ -346,7 +346,7 @@ impl Participant {
         for call in calls.prefetched(cx) {
             if std::mem::replace(&mut index, call.index) != call.index {
                 awaited = self.ready.len();
-                self.unit.begin_next_request();
+                self.mini_transaction.begin_next_request();
             }
 
             // A blocked client must get an earlier unit's element first, but cannot before the commit.
@@ -446,8 +446,9 @@ impl Participant {
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
         let Invocation { site: CallSite { node, .. }, command, .. } = *invocation;
-        let run_in_unit = |out: &mut ReplyBuffer| self.unit.enter(|| invocation.run(state, out));
-        let run = || ReplyBuffer::with_parts(out, &mut self.commit_waits, run_in_unit);
+        let run_in_mini_transaction =
+            |out: &mut ReplyBuffer| self.mini_transaction.enter(|| invocation.run(state, out));
+        let run = || ReplyBuffer::with_parts(out, &mut self.commit_waits, run_in_mini_transaction);
         let result = match timing == Timing::Tentative && command.is_write() {
             true if node.keyspace.events.are_watched() => {
                 let run = || UndoLog::record(node.clients().memory(), &mut self.undo, run);
@@ -511,7 +512,7 @@ impl Participant {
                 _ => Ending::CommitAlone,
             };
             let mut waits = Vec::new();
-            let ended = self.unit.enter(|| undo.end(node.replicator(), cx.view, ending, holds, &mut waits));
+            let ended = self.mini_transaction.enter(|| undo.end(node.replicator(), cx.view, ending, holds, &mut waits));
             if matches!(undo.logged_as, Some((_, Some(_)))) {
                 self.commit_waits.append(&mut waits);
             }
@@ -521,13 +522,13 @@ impl Participant {
         }
 
         self.close_group(node);
-        let unit_end = node.replication().write_log.end_round_unit(&mut self.unit);
+        let log_end = node.replication().write_log.end_round_mini_transaction(&mut self.mini_transaction);
 
         if cut == Cut::ABORT {
             node.keyspace.changes.undo(self.counted.drain(..));
         } else {
             let mut waits = std::mem::take(&mut self.commit_waits);
-            waits.extend(unit_end);
+            waits.extend(log_end);
             ReplyBuffer::with_parts(out, &mut waits, |out| self.run_deferred(cx, cut, out));
             self.commit_waits = waits;
 
@@ -569,7 +570,7 @@ impl Participant {
         let mut prefetched = calls.prefetched(cx);
         for unit in calls.units().take_while(|unit| unit[0].index < cut.0) {
             let mut run = |out: &mut ReplyBuffer| {
-                node.replication().write_log.as_admitted_unit(|| {
+                node.replication().write_log.as_admitted_mini_transaction(|| {
                     for call in prefetched.by_ref().take(unit.len()) {
                         run_committed(site, &calls, call, tenures, &mut state, out);
                     }

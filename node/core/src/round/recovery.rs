@@ -2,7 +2,7 @@
 
 use super::PROBE_AFTER;
 use super::inquiry::Inquiry;
-use super::serve::Chain;
+use super::serve::Lane;
 use super::tasks::{RemoteCall, RoundContext, Task};
 use crate::node::Node;
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -59,12 +59,12 @@ impl Node {
 
     fn watch_quiet_coordinators(&self, now: Duration) {
         let rounds = &self.rounds;
-        for (chain_id, shared) in rounds.ledger.0.read().iter() {
-            let Some(mut chain) = shared.try_lock().filter(|chain| now >= chain.heard + PROBE_AFTER) else { continue };
-            if chain.held.as_mut().is_some_and(|held| !std::mem::replace(&mut held.is_watched, true)) {
-                let id = RoundId { chain: *chain_id, seq: chain.ballot.seq };
-                let probed_at = chain.heard;
-                rounds.spawn(0, Watch { chain: Arc::clone(shared), id, probe: None, probed_at, inquiry: None });
+        for (lane_id, shared) in rounds.ledger.0.read().iter() {
+            let Some(mut lane) = shared.try_lock().filter(|lane| now >= lane.heard + PROBE_AFTER) else { continue };
+            if lane.held.as_mut().is_some_and(|held| !std::mem::replace(&mut held.is_watched, true)) {
+                let id = RoundId { lane: *lane_id, seq: lane.ballot.seq };
+                let probed_at = lane.heard;
+                rounds.spawn(0, Watch { lane: Arc::clone(shared), id, probe: None, probed_at, inquiry: None });
             }
         }
     }
@@ -79,14 +79,14 @@ impl Node {
 
         let before = now.checked_sub(OUTCOME_RETENTION).filter(|at| *at > recovery.degraded_at).unwrap_or_default();
         rounds.ledger.0.write().retain(|_, shared| {
-            let Some(mut chain) = shared.try_lock().filter(|_| Arc::strong_count(shared) == 1) else { return true };
-            if now > chain.heard + self.failure_timeout().gateway_retry() {
-                chain.unclaimed = None;
+            let Some(mut lane) = shared.try_lock().filter(|_| Arc::strong_count(shared) == 1) else { return true };
+            if now > lane.heard + self.failure_timeout().gateway_retry() {
+                lane.unclaimed = None;
             }
-            chain.held.is_some() || chain.heard >= before
+            lane.held.is_some() || lane.heard >= before
         });
 
-        rounds.chains.lock().forget_before(before);
+        rounds.lanes.lock().forget_before(before);
         rounds.relays.forget_before(now.saturating_sub(CLEANUP_INTERVAL));
         recovery.commit_cleanup.get_or_insert(CommitCleanup::new(before));
     }
@@ -94,7 +94,7 @@ impl Node {
 
 /// Checks on the coordinator of a participant, and asks the deciders if it does not answer.
 struct Watch {
-    chain: Arc<Mutex<Chain>>,
+    lane: Arc<Mutex<Lane>>,
     id: RoundId,
     probe: Option<Arc<RemoteCall>>,
     probed_at: Duration,
@@ -103,8 +103,8 @@ struct Watch {
 
 impl Task for Watch {
     fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
-        let Some(mut chain) = self.chain.try_lock() else { return false };
-        let Chain { ballot, held: Some(held), heard, .. } = &mut *chain else { return true };
+        let Some(mut lane) = self.lane.try_lock() else { return false };
+        let Lane { ballot, held: Some(held), heard, .. } = &mut *lane else { return true };
         if ballot.seq != self.id.seq {
             return true;
         }
@@ -122,25 +122,25 @@ impl Task for Watch {
                 }
             }
             Some(None)
-                if cx.node.busy_nodes().has_timed_out(Some(self.id.chain.node), cx.since(last_sign), probe_timeout) =>
+                if cx.node.busy_nodes().has_timed_out(Some(self.id.lane.node), cx.since(last_sign), probe_timeout) =>
             {
                 ballot.promise()
             }
             None if cx.since(last_sign) >= PROBE_AFTER.max(probe_timeout / 2) => {
-                self.probe = Some(cx.send(self.id.chain.node, &Message::Probe(self.id)));
+                self.probe = Some(cx.send(self.id.lane.node, &Message::Probe(self.id)));
                 self.probed_at = cx.now;
             }
             _ => {}
         }
 
         // A coordinator that has been marked down may still reply, but its view is too old to ever learn the outcome.
-        if cx.view.process_of(self.id.chain.node).is_none() {
+        if cx.view.process_of(self.id.lane.node).is_none() {
             ballot.promise();
         }
 
         if ballot.vote == Vote::Promised {
             if !held.is_ready || is_broken(Rule::ParticipantsAskDeciders) {
-                chain.abandon_participant(cx);
+                lane.abandon_participant(cx);
                 return true;
             }
             let inquiry = self.inquiry.get_or_insert_with(|| Inquiry::new(cx, self.id, &held.deciders));
@@ -150,9 +150,9 @@ impl Task for Watch {
         }
 
         let mut replies = ReplyBuffer::default();
-        let status = chain.end(cx, &mut replies);
-        chain.unclaimed = chain.held.is_none().then_some((status, replies));
-        chain.held.is_none()
+        let status = lane.end(cx, &mut replies);
+        lane.unclaimed = lane.held.is_none().then_some((status, replies));
+        lane.held.is_none()
     }
 }
 

@@ -6,7 +6,7 @@ use super::tasks::RoundContext;
 use crate::job::Job;
 use dcache_protocol::peer::DataHeader;
 use dcache_replication::commit::message::{Locking, Message, Status, Step, Timing, calls_in};
-use dcache_replication::commit::{Anchor, Ballot, ChainId, Cut, Deciders, RoundId, Vote};
+use dcache_replication::commit::{Anchor, Ballot, Cut, Deciders, LaneId, RoundId, Vote};
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::locks::Holder;
 use parking_lot::{Mutex, RwLock};
@@ -15,20 +15,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The chains that this node has seen. LOCK: a chain is locked before the engine, the partitions and the lock table.
+/// The lanes that this node has seen. LOCK: a lane is locked before the engine, the partitions and the lock table.
 #[derive(Default)]
-pub(super) struct Ledger(pub RwLock<BTreeMap<ChainId, Arc<Mutex<Chain>>>>);
+pub(super) struct Ledger(pub RwLock<BTreeMap<LaneId, Arc<Mutex<Lane>>>>);
 
 impl Ledger {
-    fn chain(&self, id: ChainId) -> Arc<Mutex<Chain>> {
+    fn lane(&self, id: LaneId) -> Arc<Mutex<Lane>> {
         let known = self.0.read().get(&id).cloned();
         known.unwrap_or_else(|| Arc::clone(self.0.write().entry(id).or_default()))
     }
 }
 
-/// This node's part in the last round of a chain.
+/// This node's part in the last round of a lane.
 #[derive(Default)]
-pub(super) struct Chain {
+pub(super) struct Lane {
     pub ballot: Ballot,
     pub held: Option<Box<RemoteParticipant>>,
     /// The response to the participant's end, if that happened before the coordinator asked for it.
@@ -58,10 +58,10 @@ pub(crate) fn serve(
     out: &mut ReplyBuffer,
 ) -> Option<Arc<Job>> {
     let rounds = &cx.node.rounds;
-    let in_chain = |id: RoundId, act: &mut dyn FnMut(&mut Chain) -> Status| {
-        let chain = rounds.ledger.chain(id.chain);
-        let mut chain = chain.lock();
-        if chain.observe(cx, id.seq) { act(&mut chain) } else { Status::Decided(Cut::ABORT) }
+    let in_lane = |id: RoundId, act: &mut dyn FnMut(&mut Lane) -> Status| {
+        let lane = rounds.ledger.lane(id.lane);
+        let mut lane = lane.lock();
+        if lane.observe(cx, id.seq) { act(&mut lane) } else { Status::Decided(Cut::ABORT) }
     };
     let served = &cx.node.stats().worker(cx.thread).served_for_peers;
     let mut parked = None;
@@ -72,9 +72,9 @@ pub(crate) fn serve(
             served.add(count);
             status
         }
-        Some(Message::Step(step)) => in_chain(step.id, &mut |chain| {
-            let status = chain.step(cx, header, &step, out);
-            match (status, &chain.held) {
+        Some(Message::Step(step)) => in_lane(step.id, &mut |lane| {
+            let status = lane.step(cx, header, &step, out);
+            match (status, &lane.held) {
                 (None, Some(held)) => {
                     let (job, wake) = Job::parked(header, bytes, cx.now);
                     held.participant.claim.wait(cx.now + cx.node.failure_timeout().gateway_retry(), false, wake);
@@ -84,23 +84,23 @@ pub(crate) fn serve(
             }
             status.unwrap_or(Status::Open)
         }),
-        Some(Message::Commit(id, None, cut)) => in_chain(id, &mut |chain| chain.commit(cx, cut, out)),
-        Some(Message::Commit(id, Some(anchor), _)) => in_chain(id, &mut |chain| chain.record(cx, id, anchor, out)),
-        Some(Message::CommitAndRelease(id, anchor)) => in_chain(id, &mut |chain| {
-            let status = chain.record(cx, id, anchor, out);
-            if let Some(held) = &mut chain.held {
+        Some(Message::Commit(id, None, cut)) => in_lane(id, &mut |lane| lane.commit(cx, cut, out)),
+        Some(Message::Commit(id, Some(anchor), _)) => in_lane(id, &mut |lane| lane.record(cx, id, anchor, out)),
+        Some(Message::CommitAndRelease(id, anchor)) => in_lane(id, &mut |lane| {
+            let status = lane.record(cx, id, anchor, out);
+            if let Some(held) = &mut lane.held {
                 held.participant.release_anchor(cx);
             }
             status
         }),
-        Some(Message::Finish(id, cut)) => in_chain(id, &mut |chain| {
-            chain.ballot.learn(cut);
-            chain.end(cx, out)
+        Some(Message::Finish(id, cut)) => in_lane(id, &mut |lane| {
+            lane.ballot.learn(cut);
+            lane.end(cx, out)
         }),
-        Some(Message::Query(id, anchor)) => in_chain(id, &mut |chain| chain.query(cx, id, anchor, out)),
+        Some(Message::Query(id, anchor)) => in_lane(id, &mut |lane| lane.query(cx, id, anchor, out)),
         Some(Message::Relay(id, anchor, decider)) => rounds.relays.query(cx, id, anchor, decider),
-        Some(Message::Probe(id)) if id.chain.incarnation == cx.node.config().incarnation => {
-            rounds.chains.lock().status(id)
+        Some(Message::Probe(id)) if id.lane.incarnation == cx.node.config().incarnation => {
+            rounds.lanes.lock().status(id)
         }
         Some(Message::Probe(_)) | None => Status::NotServing,
     };
@@ -111,7 +111,7 @@ pub(crate) fn serve(
     parked
 }
 
-impl Chain {
+impl Lane {
     /// Notes a message about round `seq`. Returns `false` if a later round has replaced that one.
     fn observe(&mut self, cx: &RoundContext<'_>, seq: u64) -> bool {
         match self.ballot.observe(seq) {
@@ -220,7 +220,7 @@ impl Chain {
     fn record(&mut self, cx: &RoundContext<'_>, id: RoundId, anchor: Anchor, out: &mut ReplyBuffer) -> Status {
         let mut trial = self.ballot;
         trial.commit(Cut::COMMIT);
-        if trial.vote != Vote::Decided(Cut::COMMIT) || (self.held.is_none() && id.chain.node != cx.view.me) {
+        if trial.vote != Vote::Decided(Cut::COMMIT) || (self.held.is_none() && id.lane.node != cx.view.me) {
             return Status::Decided(Cut::ABORT);
         }
 

@@ -7,11 +7,11 @@ impl Rounds {
     /// participant asks the deciders for the outcome.
     pub fn promise_all(&self) {
         for shared in self.ledger.0.read().values() {
-            // The next call reaches a chain that is busy now.
-            if let Some(mut chain) = shared.try_lock()
-                && chain.held.is_some()
+            // The next call reaches a lane that is busy now.
+            if let Some(mut lane) = shared.try_lock()
+                && lane.held.is_some()
             {
-                chain.ballot.promise();
+                lane.ballot.promise();
             }
         }
     }

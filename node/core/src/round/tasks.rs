@@ -88,7 +88,7 @@ impl<'a> RoundContext<'a> {
         call
     }
 
-    /// Like [`RoundContext::send`] to this node, but the message takes effect at once. The caller must not hold a chain.
+    /// Like [`RoundContext::send`] to this node, but the message takes effect at once. The caller must not hold a lane.
     pub fn serve_now(&self, message: &Message<'_>) -> Arc<RemoteCall> {
         let call = self.new_call(SubRequest::new(self.view.me, RequestContext::default(), message.encode()));
 

@@ -11,7 +11,7 @@ use crate::handlers::CommandContext;
 use crate::handlers::run::RunMode;
 use crate::node::Node;
 use crate::session::batch::ParsedRequest;
-use dcache_commands::{Command, Run};
+use dcache_commands::{Command, Dispatch};
 use dcache_protocol::resp::reply::Reply;
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::access::AccessChecks;
@@ -83,7 +83,7 @@ impl Session {
 
         let (first, _) = self.batch.request(&input[*consumed..]);
         let Some(command) = first.command.filter(|command| command.is_plain()) else { return false };
-        let Run::Keys(run) = command.run else { return false };
+        let Dispatch::Keys(run) = command.dispatch else { return false };
 
         if !self.is_in_usual_state() || !is_local_call(first, command, view, database) {
             return false;

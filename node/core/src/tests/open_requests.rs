@@ -9,7 +9,7 @@ use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{PartitionId, slot_of};
 use dcache_replication::commit::message::{Call, Locking, Status, Timing, Work};
-use dcache_replication::commit::{ChainId, Cut, RoundId};
+use dcache_replication::commit::{Cut, LaneId, RoundId};
 use dcache_replication::effect::{self, Effect};
 use dcache_replication::saving::{Saving, SavingStep};
 use dcache_state::clients::listener_kind::ListenerKind::Gateway;
@@ -138,11 +138,11 @@ fn open_round(node: &Node) -> Participant {
     let mut work = Work::<Vec<u8>>::default();
     Call { index: 0, database: 0, request: &request }.encode(&mut work.calls);
 
-    let chain = ChainId { number: 0, node: node.config().id, incarnation: node.config().incarnation };
+    let lane = LaneId { number: 0, node: node.config().id, incarnation: node.config().incarnation };
     let view = node.view();
     let cx = RoundContext::new(node, &view, 0);
     let mut participant = Participant::new(&cx, Holder::Round);
-    assert_eq!(participant.log_as(&cx, RoundId { chain, seq: 1 }, None), Ok(()));
+    assert_eq!(participant.log_as(&cx, RoundId { lane, seq: 1 }, None), Ok(()));
 
     let mode = (Locking::Try, Timing::Tentative);
     let status = participant.step(&cx, DataHeader::default(), mode, work.borrow(), &mut Vec::new());

@@ -95,7 +95,7 @@ impl LocalTransaction<'_> {
         let group = grouped.and_then(|partition| replication.open_group(partition));
 
         let is_logged = is_strong || (grouped.is_some() && group.is_none());
-        let result = replication.write_log.as_unit(|| self.run_whole(is_logged, out, run_one));
+        let result = replication.write_log.as_mini_transaction(|| self.run_whole(is_logged, out, run_one));
 
         if let Some(group) = group {
             replication.close_group(group);
@@ -161,7 +161,8 @@ impl LocalTransaction<'_> {
         result
     }
 
-    /// Runs the requests without checking their keys. If `can_undo` is set, it may fail after some of them have written.
+    /// Runs the requests without checking their keys. If `can_undo` is set, it may fail after some of them have
+    /// written.
     pub fn run_requests(
         &self,
         can_undo: bool,
@@ -198,8 +199,9 @@ impl LocalTransaction<'_> {
         Ok(())
     }
 
-    /// Runs one request and records its stats. Returns an error if the transaction can be undone and the node refuses the
-    /// request or the reply is too large, or if this node does not currently serve the keys and `may_restart` is set.
+    /// Runs one request and records its stats. Returns an error if the transaction can be undone and the node refuses
+    /// the request or the reply is too large, or if this node does not currently serve the keys and `may_restart` is
+    /// set.
     fn run_one(
         &self,
         queued: &QueuedRequest<'_>,
@@ -254,8 +256,8 @@ impl LocalTransaction<'_> {
         }
     }
 
-    /// Returns whether this node serves all keys, and can run any flush. It still owns a partition that it has parked for
-    /// a switchover, but cannot write to it, and its data there may be stale.
+    /// Returns whether this node serves all keys, and can run any flush. It still owns a partition that it has parked
+    /// for a switchover, but cannot write to it, and its data there may be stale.
     pub fn is_all_served(&self) -> bool {
         let view = self.view;
         let replication = self.node.replication();

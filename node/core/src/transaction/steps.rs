@@ -21,7 +21,7 @@ pub(crate) type PartialReply = Arc<Mutex<Option<ReplyBuffer>>>;
 /// An `EXEC` that still has steps to run.
 #[derive(Debug)]
 pub(crate) struct UnfinishedExec {
-    together: Option<AtomicRun>,
+    together: Option<AtomicPart>,
     steps: VecDeque<ExecStep>,
     /// The client's reply mode at the time of `EXEC`.
     pub replies: Replies,
@@ -30,7 +30,7 @@ pub(crate) struct UnfinishedExec {
 /// The atomic part of a transaction, on this node or another, together with all the transaction's requests and where
 /// each runs.
 #[derive(Debug)]
-struct AtomicRun {
+struct AtomicPart {
     reply: PartialReply,
     requests: Vec<(Vec<u8>, RequestPlace)>,
 }
@@ -67,7 +67,7 @@ impl UnfinishedExec {
         state: &ClientState,
     ) -> Box<UnfinishedExec> {
         let requests = requests.into_iter().zip(request_places).collect();
-        let together = Some(AtomicRun { reply: PartialReply::clone(reply), requests });
+        let together = Some(AtomicPart { reply: PartialReply::clone(reply), requests });
         Box::new(UnfinishedExec { together, steps: VecDeque::new(), replies: state.replies })
     }
 }
@@ -78,7 +78,7 @@ fn header(length: usize, version: Version) -> Vec<u8> {
     header
 }
 
-impl AtomicRun {
+impl AtomicPart {
     /// Builds the remaining steps from the atomic part's reply. If that reply is not the expected array, nothing ran
     /// and it becomes the whole reply.
     fn steps(self, version: Version) -> VecDeque<ExecStep> {

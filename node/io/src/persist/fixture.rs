@@ -86,7 +86,7 @@ pub fn serve(store: &Store, metadata: &Metadata, request: &str) -> String {
     }
     let mut session = Session::new(core, ListenerKind::Gateway, 0, "a:1".into(), "b:1".into(), Arc::new(|| {}));
     if matches!(session.advance(core, request.as_bytes(), &mut reply).step, Step::Pause) {
-        store.write_journal();
+        store.record_pending();
         session.advance(core, request.as_bytes(), &mut reply);
     }
     String::from_utf8(reply).expect("the reply is text")

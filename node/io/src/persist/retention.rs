@@ -1,7 +1,7 @@
 //! Decides when a partition file may be removed: only if a newer copy is on a disk, or at the operator's request.
 //!
 //! A lack of disk space or memory, or one start with other settings, must never cause a permanent loss. The manual
-//! (`persistence.md`) lists every case. Flushes remove files too; see `journal.rs`.
+//! (`persistence.md`) lists every case. Flushes remove files too; see `recorder.rs`.
 
 use super::Store;
 use super::dir::{KEPT_DIR, StoreDir};

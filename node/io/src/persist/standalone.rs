@@ -1,9 +1,9 @@
 //! Recovery on a standalone node, which has no metadata log to record who last served a partition.
 //!
 //! A final file is complete until a later process accepts a write to its partition. Each process therefore lists in
-//! `unserved.json` the partitions that it has not changed, each with the process that did so last. It removes a partition
-//! from the list before it serves it, or, if the partition is clean, before its first write. Any other file is complete
-//! only if the writer of the list wrote it at shutdown. A start that fails early leaves the list as it is.
+//! `unserved.json` the partitions that it has not changed, each with the process that did so last. It removes a
+//! partition from the list before it serves it, or, if the partition is clean, before its first write. Any other file
+//! is complete only if the writer of the list wrote it at shutdown. A start that fails early leaves the list as it is.
 
 use super::Store;
 use dcache_base::disk::unless_missing;
@@ -216,8 +216,8 @@ impl Store {
         }
     }
 
-    /// Replaces the list. If that fails, as on a full disk, and the old list `is_outdated`, removes it, so that no earlier
-    /// file counts as complete.
+    /// Replaces the list. If that fails, as on a full disk, and the old list `is_outdated`, removes it, so that no
+    /// earlier file counts as complete.
     fn write_unserved(&self, entries: &BTreeMap<PartitionId, Incarnation>, is_outdated: bool) -> io::Result<()> {
         if self.unserved.is_unreadable.load(Relaxed) {
             return Ok(());
@@ -337,7 +337,7 @@ mod tests {
             serve(&store, &metadata, "SELECT 1\r\nSET k new\r\nSELECT 0\r\nFLUSHDB\r\n");
 
             let long_save = store.writing.lock();
-            store.write_journal();
+            store.record_pending();
             drop(long_save);
 
             if has_time_to_save {

@@ -190,7 +190,7 @@ impl Store {
         }
 
         self.empty.update(metadata, &records, &refilled);
-        self.write_journal();
+        self.record_pending();
     }
 
     /// Runs `load` while no file is written, and then gives every partition with keys a file, if they are persisted.
@@ -504,7 +504,7 @@ impl Store {
             // The process has served nothing, and the files stay as they are.
             return self.dir.sweep();
         }
-        self.write_journal();
+        self.record_pending();
 
         let mut written = self.writing.lock();
         // The caller's metadata can lag behind the view, which decided whether requests were served.
@@ -552,7 +552,7 @@ impl Store {
 
     /// Makes the flushes and invalidations durable at shutdown.
     pub(super) fn finish_last_write(&self) -> io::Result<()> {
-        self.write_journal();
+        self.record_pending();
         self.invalidations.sync();
         self.dir.sweep()?;
         self.invalidations.check().map_err(io::Error::other)
@@ -639,7 +639,7 @@ impl Store {
         let earlier = before.map(|last| last.into_earlier(|partition| held.contains(&partition))).unwrap_or_default();
         let last = Last { written_by, written_unix_ms: self.unix_ms(), partitions, earlier };
 
-        self.write_journal();
+        self.record_pending();
         self.invalidations.sync();
         let recorded = self.dir.write_last(&last);
         let synced = self.dir.sync();

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! request    0 │ kind u8 │ fields                  RESP never starts with 0
-//! round      node u64 │ incarnation u64 │ chain u32 │ seq u64
+//! round      node u64 │ incarnation u64 │ lane u32 │ seq u64
 //! anchor     0, or 1 │ partition u16 │ term u64
 //! call       index u32 │ database u16 │ length u32 │ RESP request
 //! response   (length u32 │ RESP reply)* │ number u32 │ status u8
@@ -11,7 +11,7 @@
 //! Integers are little-endian. A reply of length 0 stands for a call whose partition the node has lost.
 
 use super::clock::FrozenClock;
-use super::{Anchor, ChainId, Cut, Deciders, RoundId};
+use super::{Anchor, Cut, Deciders, LaneId, RoundId};
 use bytes::{Buf, BufMut};
 use dcache_protocol::{Incarnation, NodeId, PartitionId};
 use std::time::Duration;
@@ -188,7 +188,7 @@ pub enum Message<'a> {
     Step(Step<'a>),
     /// Asks a decider to commit.
     Commit(RoundId, Option<Anchor>, Cut),
-    /// Like `Commit`, and lets the anchor's primary release that partition's keys at once. Needs protocol level 10.
+    /// Like `Commit`, and lets the anchor's primary release that partition's keys at once.
     CommitAndRelease(RoundId, Anchor),
     /// Announces the outcome.
     Finish(RoundId, Cut),
@@ -390,9 +390,9 @@ impl Response {
 }
 
 pub(crate) fn put_round(id: RoundId, anchor: Option<Anchor>, out: &mut Vec<u8>) {
-    out.put_u64_le(id.chain.node.0);
-    out.put_u64_le(id.chain.incarnation.0);
-    out.put_u32_le(id.chain.number);
+    out.put_u64_le(id.lane.node.0);
+    out.put_u64_le(id.lane.incarnation.0);
+    out.put_u32_le(id.lane.number);
     out.put_u64_le(id.seq);
     out.push(anchor.is_some().into());
     if let Some(anchor) = anchor {
@@ -404,8 +404,8 @@ pub(crate) fn put_round(id: RoundId, anchor: Option<Anchor>, out: &mut Vec<u8>) 
 pub(crate) fn take_round(bytes: &mut &[u8]) -> Option<(RoundId, Option<Anchor>)> {
     let node = NodeId(bytes.try_get_u64_le().ok()?);
     let incarnation = Incarnation(bytes.try_get_u64_le().ok()?);
-    let chain = ChainId { number: bytes.try_get_u32_le().ok()?, node, incarnation };
-    let id = RoundId { chain, seq: bytes.try_get_u64_le().ok()? };
+    let lane = LaneId { number: bytes.try_get_u32_le().ok()?, node, incarnation };
+    let id = RoundId { lane, seq: bytes.try_get_u64_le().ok()? };
 
     if bytes.try_get_u8().ok()? == 0 {
         return Some((id, None));

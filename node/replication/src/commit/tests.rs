@@ -1,9 +1,9 @@
-//! Tests of the commit rule, chains and the message encoding.
+//! Tests of the commit rule, lanes and the message encoding.
 
 use super::message::{Call, Locking, Message, Response, Step, Timing, Work};
 use super::*;
 
-const ID: RoundId = RoundId { chain: ChainId { number: 0, node: NodeId(1), incarnation: Incarnation(2) }, seq: 1 };
+const ID: RoundId = RoundId { lane: LaneId { number: 0, node: NodeId(1), incarnation: Incarnation(2) }, seq: 1 };
 
 #[test]
 fn inquirers_agree_in_every_order_of_messages() {
@@ -30,14 +30,14 @@ fn inquirers_agree_in_every_order_of_messages() {
 }
 
 #[test]
-fn chain_is_kept_while_its_outcome_is_needed() {
-    let mut chains = Chains::default();
-    assert_eq!((chains.open(), chains.status(ID)), ((0, 1), Status::Open));
-    chains.decide(ID, Cut::COMMIT);
-    chains.close(ID, true, Duration::from_secs(1));
-    assert_eq!((chains.open(), chains.status(ID)), ((1, 1), Status::Decided(Cut::COMMIT)));
-    chains.forget_before(Duration::from_secs(2));
-    assert_eq!(chains.open(), (0, 2));
+fn lane_is_kept_while_its_outcome_is_needed() {
+    let mut lanes = Lanes::default();
+    assert_eq!((lanes.open(), lanes.status(ID)), ((0, 1), Status::Open));
+    lanes.decide(ID, Cut::COMMIT);
+    lanes.close(ID, true, Duration::from_secs(1));
+    assert_eq!((lanes.open(), lanes.status(ID)), ((1, 1), Status::Decided(Cut::COMMIT)));
+    lanes.forget_before(Duration::from_secs(2));
+    assert_eq!(lanes.open(), (0, 2));
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Extracts each partition's stream from the write log that a cluster member has left behind.
 //!
-//! The log is read twice. [`StreamSurvey`] finds the start records, and the entries that do not count: those of units
-//! that never ended, and those that a new primary did not have. A [`Tail`] then collects the entries that follow one
-//! base, as chunks to append to that base's file.
+//! The log is read twice. [`StreamSurvey`] finds the start records, and the entries that do not count: those of
+//! mini-transactions that never ended, and those that a new primary did not have. A [`Tail`] then collects the entries
+//! that follow one base, as chunks to append to that base's file.
 
 use super::record::{self, Base, Record, Start, StreamRecord};
 use crate::commit::message::put_bytes;
@@ -15,7 +15,7 @@ use std::ops::{Range, RangeInclusive};
 /// The result of the first pass over the log.
 #[derive(Debug)]
 pub struct StreamSurvey {
-    open_units: BTreeSet<u64>,
+    open_mini_transactions: BTreeSet<u64>,
     /// The history of each partition, by the numbers after the latest split.
     histories: Vec<History>,
 }
@@ -66,7 +66,10 @@ pub struct Tail {
 impl StreamSurvey {
     /// Starts a survey for a cluster that now has `partitions`.
     pub fn new(partitions: u16) -> StreamSurvey {
-        StreamSurvey { open_units: BTreeSet::new(), histories: vec![History::default(); usize::from(partitions)] }
+        StreamSurvey {
+            open_mini_transactions: BTreeSet::new(),
+            histories: vec![History::default(); usize::from(partitions)],
+        }
     }
 
     /// Returns the partition's newest stream whose base is available, if any.
@@ -103,10 +106,12 @@ impl StreamSurvey {
         let mut rest = batch;
 
         while let Some(record) = record::take(&mut rest) {
-            let Record::Stream { slots, record: StreamRecord::Entry { unit, position, bytes } } = record else {
+            let Record::Stream { slots, record: StreamRecord::Entry { mini_transaction, position, bytes } } = record
+            else {
                 continue;
             };
-            if unit.is_some_and(|unit| self.open_units.contains(&unit)) {
+            if mini_transaction.is_some_and(|mini_transaction| self.open_mini_transactions.contains(&mini_transaction))
+            {
                 continue;
             }
 
@@ -124,8 +129,8 @@ impl StreamSurvey {
     }
 
     fn note(&mut self, offset: u64, slots: SlotRange, record: StreamRecord<'_>) {
-        if let StreamRecord::Entry { unit, .. } = record {
-            self.open_units.extend(unit);
+        if let StreamRecord::Entry { mini_transaction, .. } = record {
+            self.open_mini_transactions.extend(mini_transaction);
         }
 
         let numbers = self.partitions_in(slots);
@@ -211,7 +216,7 @@ impl Replicator<'_> {
                 Some(Record::Stream { slots, record }) => {
                     survey.note(start + (batch.len() - rest.len()) as u64, slots, record);
                 }
-                Some(Record::End { unit }) => _ = survey.open_units.remove(&unit),
+                Some(Record::End { mini_transaction }) => _ = survey.open_mini_transactions.remove(&mini_transaction),
                 Some(Record::Clock { logical_time }) => self.engine.invalidations().raise(logical_time),
                 Some(Record::Effect { .. }) | None => return false,
             }

@@ -80,7 +80,7 @@ pub struct PendingBase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Logging {
     Omitted,
-    /// A change that the current request has asked for, and that belongs to its unit.
+    /// A change that the current request has asked for, and that belongs to its mini-transaction.
     Requested,
     /// An expiry or an eviction.
     Background,
@@ -200,9 +200,9 @@ impl Replication {
         is_strong: bool,
     ) {
         self.write_log.append_at(self.invalidations.clock(), is_strong, |buffer| {
-            let unit = if is_requested { self.write_log.join_unit(buffer.end()) } else { None };
+            let mini_transaction = if is_requested { self.write_log.join_mini_transaction(buffer.end()) } else { None };
 
-            record::put_entry_head(partition.slots, unit, Position::default(), &mut buffer.bytes);
+            record::put_entry_head(partition.slots, mini_transaction, Position::default(), &mut buffer.bytes);
             effect::push_to_chunk(effect, &mut buffer.bytes);
         });
     }
@@ -230,8 +230,9 @@ impl Replication {
         }
 
         let end = log.append_at(self.invalidations.clock(), has_strong, |buffer| {
-            let unit = if logging == Logging::Requested { log.join_unit(buffer.end()) } else { None };
-            record::put_entry(partition.slots, unit, position, bytes, &mut buffer.bytes);
+            let mini_transaction =
+                if logging == Logging::Requested { log.join_mini_transaction(buffer.end()) } else { None };
+            record::put_entry(partition.slots, mini_transaction, position, bytes, &mut buffer.bytes);
         });
 
         if let Some(replica) = awaited {
@@ -368,7 +369,7 @@ impl Replicator<'_> {
             return;
         }
 
-        // One append is one unit on disk, so the entries of a group stay together.
+        // One append is atomic on disk, so the entries of a group stay together.
         let log = &self.replication.write_log;
         let end = log.append_at(self.engine.invalidations().clock(), false, |buffer| {
             put_entries(partition.slots, is_cut.then_some(after), &entries, &mut buffer.bytes);

@@ -2,24 +2,24 @@
 //!
 //! ```text
 //!  effect       0 │ length u32 │ effect
-//!  unit effect  1 │ unit u64 │ length u32 │ effect       counts only if the log has the unit's end
-//!  end          2 │ unit u64
+//!  held effect  1 │ id u64 │ length u32 │ effect         counts only if the log has the end of that mini-transaction
+//!  end          2 │ id u64
 //!  clock        3 │ invalidation time u64                applies to the later effects of the batch; initially 0
 //! ```
 //!
-//! A cluster member logs the following instead of effects (`member.rs`). `slots` are a partition's first and last, each a
-//! u16, and a `position` is a term and a sequence number, each a u64.
+//! A cluster member logs the following instead of effects (`member.rs`). `slots` are a partition's first and last, each
+//! a u16, and a `position` is a term and a sequence number, each a u64.
 //!
 //! ```text
-//!  entry  4 │ slots │ unit u64, or all ones │ position │ length u32 │ an effect, or a record of a round
+//!  entry  4 │ slots │ id u64, or all ones │ position │ length u32 │ an effect, or a record of a round
 //!  cut    5 │ slots │ position                           the earlier entries beyond this position are void
 //!  start  6 │ slots │ save u64 │ flags u8 │ generation u64 │ position │ invalidation time u64
 //!  empty  7 │ slots │ save u64                           that save has no keys, and no file
 //!  stop   8 │ slots                                      later entries do not continue the earlier ones
 //! ```
 //!
-//! Integers are little-endian, and effects are encoded as in `effect.rs`. A unit is identified by the offset of its
-//! first record, so no later process can end it.
+//! Integers are little-endian, and effects are encoded as in `effect.rs`. The `id` of a mini-transaction is the offset
+//! of its first record, so no later process can end it.
 
 use crate::commit::message::{put_bytes, take_bytes};
 use crate::effect::{self, Effect};
@@ -29,7 +29,7 @@ use dcache_engine::Tags;
 use dcache_protocol::{Slot, SlotRange};
 
 const EFFECT: u8 = 0;
-const UNIT_EFFECT: u8 = 1;
+const MINI_TRANSACTION_EFFECT: u8 = 1;
 const END: u8 = 2;
 const CLOCK: u8 = 3;
 const ENTRY: u8 = 4;
@@ -38,7 +38,7 @@ const START: u8 = 6;
 const EMPTY: u8 = 7;
 const STOP: u8 = 8;
 
-const NO_UNIT: u64 = u64::MAX;
+const NO_MINI_TRANSACTION: u64 = u64::MAX;
 
 /// The flags of a start record.
 const ADOPTED: u8 = 1;
@@ -47,8 +47,8 @@ const LOSSY: u8 = 2;
 /// A decoded record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Record<'a> {
-    Effect { unit: Option<u64>, effect: (Tags<'a>, Effect<'a>) },
-    End { unit: u64 },
+    Effect { mini_transaction: Option<u64>, effect: (Tags<'a>, Effect<'a>) },
+    End { mini_transaction: u64 },
     Clock { logical_time: u64 },
     Stream { slots: SlotRange, record: StreamRecord<'a> },
 }
@@ -56,7 +56,7 @@ pub(super) enum Record<'a> {
 /// A record of one partition on a cluster member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StreamRecord<'a> {
-    Entry { unit: Option<u64>, position: Position, bytes: &'a [u8] },
+    Entry { mini_transaction: Option<u64>, position: Position, bytes: &'a [u8] },
     Cut { after: Position },
     Start(Start),
     Empty { save: u64 },
@@ -86,20 +86,20 @@ pub(crate) enum Base {
 }
 
 #[inline]
-pub(super) fn put_effect(unit: Option<u64>, effect: (Tags<'_>, Effect<'_>), out: &mut Vec<u8>) {
-    match unit {
-        Some(unit) => {
-            out.put_u8(UNIT_EFFECT);
-            out.put_u64_le(unit);
+pub(super) fn put_effect(mini_transaction: Option<u64>, effect: (Tags<'_>, Effect<'_>), out: &mut Vec<u8>) {
+    match mini_transaction {
+        Some(mini_transaction) => {
+            out.put_u8(MINI_TRANSACTION_EFFECT);
+            out.put_u64_le(mini_transaction);
         }
         None => out.put_u8(EFFECT),
     }
     effect::push_to_chunk(effect, out);
 }
 
-pub(super) fn put_end(unit: u64, out: &mut Vec<u8>) {
+pub(super) fn put_end(mini_transaction: u64, out: &mut Vec<u8>) {
     out.put_u8(END);
-    out.put_u64_le(unit);
+    out.put_u64_le(mini_transaction);
 }
 
 pub(super) fn put_clock(logical_time: u64, out: &mut Vec<u8>) {
@@ -109,15 +109,21 @@ pub(super) fn put_clock(logical_time: u64, out: &mut Vec<u8>) {
 
 /// Appends an entry up to its length, which the caller appends together with the contents.
 #[inline]
-pub(super) fn put_entry_head(slots: SlotRange, unit: Option<u64>, position: Position, out: &mut Vec<u8>) {
+pub(super) fn put_entry_head(slots: SlotRange, mini_transaction: Option<u64>, position: Position, out: &mut Vec<u8>) {
     put_head(ENTRY, slots, out);
-    out.put_u64_le(unit.unwrap_or(NO_UNIT));
+    out.put_u64_le(mini_transaction.unwrap_or(NO_MINI_TRANSACTION));
     put_position(position, out);
 }
 
 #[inline]
-pub(super) fn put_entry(slots: SlotRange, unit: Option<u64>, position: Position, bytes: &[u8], out: &mut Vec<u8>) {
-    put_entry_head(slots, unit, position, out);
+pub(super) fn put_entry(
+    slots: SlotRange,
+    mini_transaction: Option<u64>,
+    position: Position,
+    bytes: &[u8],
+    out: &mut Vec<u8>,
+) {
+    put_entry_head(slots, mini_transaction, position, out);
     put_bytes(bytes, out);
 }
 
@@ -163,16 +169,16 @@ fn put_position(position: Position, out: &mut Vec<u8>) {
 /// Removes the first record from `bytes`. Returns `None` if it is malformed.
 #[inline]
 pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Option<Record<'a>> {
-    let unit = match bytes.try_get_u8().ok()? {
+    let mini_transaction = match bytes.try_get_u8().ok()? {
         EFFECT => None,
-        UNIT_EFFECT => Some(bytes.try_get_u64_le().ok()?),
-        END => return Some(Record::End { unit: bytes.try_get_u64_le().ok()? }),
+        MINI_TRANSACTION_EFFECT => Some(bytes.try_get_u64_le().ok()?),
+        END => return Some(Record::End { mini_transaction: bytes.try_get_u64_le().ok()? }),
         CLOCK => return Some(Record::Clock { logical_time: bytes.try_get_u64_le().ok()? }),
         kind => return take_stream_record(kind, bytes),
     };
 
     let effect = effect::decode_tagged(take_bytes(bytes)?)?;
-    Some(Record::Effect { unit, effect })
+    Some(Record::Effect { mini_transaction, effect })
 }
 
 fn take_stream_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<Record<'a>> {
@@ -181,9 +187,10 @@ fn take_stream_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<Record<'a>> 
 
     let record = match kind {
         ENTRY => {
-            let unit = Some(bytes.try_get_u64_le().ok()?).filter(|unit| *unit != NO_UNIT);
+            let mini_transaction =
+                Some(bytes.try_get_u64_le().ok()?).filter(|mini_transaction| *mini_transaction != NO_MINI_TRANSACTION);
             let position = take_position(bytes)?;
-            StreamRecord::Entry { unit, position, bytes: take_bytes(bytes)? }
+            StreamRecord::Entry { mini_transaction, position, bytes: take_bytes(bytes)? }
         }
         CUT => StreamRecord::Cut { after: take_position(bytes)? },
         START => StreamRecord::Start(take_start(bytes)?),
@@ -238,12 +245,15 @@ mod tests {
         let decode = |mut bytes| std::iter::from_fn(move || take(&mut bytes)).collect::<Vec<_>>();
         let expected = [
             Record::Clock { logical_time: 9 },
-            Record::Effect { unit: Some(7), effect },
-            Record::End { unit: 7 },
-            Record::Effect { unit: None, effect },
+            Record::Effect { mini_transaction: Some(7), effect },
+            Record::End { mini_transaction: 7 },
+            Record::Effect { mini_transaction: None, effect },
             Record::Stream { slots, record: StreamRecord::Start(start) },
             Record::Stream { slots, record: StreamRecord::Empty { save: 4 } },
-            Record::Stream { slots, record: StreamRecord::Entry { unit: Some(0), position, bytes: b"entry" } },
+            Record::Stream {
+                slots,
+                record: StreamRecord::Entry { mini_transaction: Some(0), position, bytes: b"entry" },
+            },
             Record::Stream { slots, record: StreamRecord::Cut { after: position } },
             Record::Stream { slots, record: StreamRecord::Stop },
         ];

@@ -1,7 +1,7 @@
 //! Applies the write log to the partitions that have been loaded from their files.
 //!
-//! The log is read twice. The [`Survey`] finds the units that never ended, and the keys whose TTL is extended. The
-//! [`Replay`] then applies each effect that is newer than its partition's file.
+//! The log is read twice. The [`Survey`] finds the mini-transactions that never ended, and the keys whose TTL is
+//! extended. The [`Replay`] then applies each effect that is newer than its partition's file.
 
 use super::record::{self, Record};
 use crate::disk_recovery::{Loader, SavedAs};
@@ -31,7 +31,7 @@ impl Renewals {
 /// The result of the first pass over the log.
 #[derive(Debug, Default)]
 pub struct Survey {
-    open_units: BTreeSet<u64>,
+    open_mini_transactions: BTreeSet<u64>,
     /// The keys that the log renews.
     pub renewals: Renewals,
 }
@@ -67,11 +67,11 @@ impl Replicator<'_> {
     pub fn survey_batch(&self, survey: &mut Survey, mut batch: &[u8]) -> bool {
         while !batch.is_empty() {
             match record::take(&mut batch) {
-                Some(Record::Effect { unit, effect: (_, effect) }) => {
-                    survey.open_units.extend(unit);
+                Some(Record::Effect { mini_transaction, effect: (_, effect) }) => {
+                    survey.open_mini_transactions.extend(mini_transaction);
                     self.note_renewal(&mut survey.renewals, effect);
                 }
-                Some(Record::End { unit }) => _ = survey.open_units.remove(&unit),
+                Some(Record::End { mini_transaction }) => _ = survey.open_mini_transactions.remove(&mini_transaction),
                 Some(Record::Clock { logical_time }) => self.engine.invalidations().raise(logical_time),
                 Some(Record::Stream { .. }) | None => return false,
             }
@@ -100,7 +100,8 @@ impl Replicator<'_> {
             match record {
                 Record::Clock { logical_time: now } => logical_time = now,
                 Record::End { .. } | Record::Stream { .. } => {}
-                Record::Effect { unit: Some(unit), .. } if replay.survey.open_units.contains(&unit) => {}
+                Record::Effect { mini_transaction: Some(mini_transaction), .. }
+                    if replay.survey.open_mini_transactions.contains(&mini_transaction) => {}
                 Record::Effect { effect: (_, Effect::Clear { database }), .. } => {
                     omissions = omissions.max(self.apply_due(replay, &mut due));
                     self.clear_loaded(database, |number| replay.offsets[number.index()] < end);

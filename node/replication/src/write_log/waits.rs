@@ -9,7 +9,7 @@
 //!
 //! A reply waits like for a replica, with a [`CommitWait`] on the partition [`LOG`].
 
-use super::{WriteLog, unit};
+use super::{WriteLog, mini_transaction};
 use crate::commit_wait::{CommitState, CommitWait};
 use crate::{LOGGED, Replication, SAVED_WHILE_RUNNING, SYNCED};
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -200,8 +200,8 @@ impl WriteLog {
         self.progress.change(|state| state.has_failed_save = has_failed);
     }
 
-    /// Registers `wake` to be called when a reply waits for a sync, of records that may not be written yet. Only the first
-    /// call takes effect.
+    /// Registers `wake` to be called when a reply waits for a sync, of records that may not be written yet. Only the
+    /// first call takes effect.
     pub fn on_sync_needed(&self, wake: Wake) {
         self.progress.wake_syncer.get_or_init(|| wake);
     }
@@ -364,12 +364,12 @@ impl Replication {
         database: u16,
     ) -> Result<(), WireError> {
         let log = &self.write_log;
-        if !command.is_write() || (!log.is_refusing() && !unit::is_entered()) {
+        if !command.is_write() || (!log.is_refusing() && !mini_transaction::is_entered()) {
             return Ok(());
         }
 
         let refused = log.progress.refused.load(Relaxed);
-        match unit::admit(|| refused == 0 || self.kinds_of(view, command, args, database) & refused == 0) {
+        match mini_transaction::admit(|| refused == 0 || self.kinds_of(view, command, args, database) & refused == 0) {
             true => Ok(()),
             false => Err(log.refusal()),
         }
@@ -402,6 +402,6 @@ impl Replication {
         let term = durability as u64;
         let wait = CommitWait { partition: LOG, term, seq: log.end(), start, end, is_read, hangs_up: false };
 
-        (unit::is_entered() || log.state(&wait) != CommitState::Ready).then_some(wait)
+        (mini_transaction::is_entered() || log.state(&wait) != CommitState::Ready).then_some(wait)
     }
 }

@@ -1,4 +1,4 @@
-//! The tasks of a process that persists keys: its disk, journal and log threads, the leader's recovery decisions, and
+//! The tasks of a process that persists keys: its disk, recorder and log threads, the leader's recovery decisions, and
 //! graceful shutdown. The store and the decisions are production code.
 
 use crate::net::{self, MS, now};
@@ -29,15 +29,15 @@ pub async fn run_disk(process: Rc<Process>, world: Rc<World>) {
     }
 }
 
-/// Runs the journal thread, on a disk that is often slower than the network.
-pub async fn run_journal(process: Rc<Process>, world: Rc<World>) {
+/// Runs the recorder thread, on a disk that is often slower than the network.
+pub async fn run_recorder(process: Rc<Process>, world: Rc<World>) {
     let Some(store) = &process.store else { return };
     let has_work = Arc::new(Notify::new());
     let notify = has_work.clone();
-    store.on_journal_work(Arc::new(move || notify.notify_one()));
+    store.on_recorder_work(Arc::new(move || notify.notify_one()));
     loop {
         world.net.awake(process.index).await;
-        process.with(|_| store.write_journal());
+        process.with(|_| store.record_pending());
         has_work.notified().await;
         sleep(MS * world.random(0..20) as u32).await;
     }

@@ -8,7 +8,7 @@
 
 use crate::mixed::features::Feature;
 use crate::net::{self, MS, NodeClock, now};
-use crate::persistence::{decide_recoveries, run_disk, run_journal, run_log, run_log_sync};
+use crate::persistence::{decide_recoveries, run_disk, run_log, run_log_sync, run_recorder};
 use crate::requests::drive_rounds;
 use crate::script_threads::{self, OUTSIDE};
 use crate::volume::{DATA_DIR, Mount};
@@ -219,7 +219,7 @@ impl Process {
         process.task(operate);
         if process.store.is_some() {
             process.task(run_disk);
-            process.task(run_journal);
+            process.task(run_recorder);
             process.task(decide_recoveries);
         }
         if world.layout.has_write_log() {

@@ -6,7 +6,7 @@ use super::spool::{self, Spool, SpoolReader};
 use crate::import::commands::{CommandReader, SourceWrite};
 use crate::import::source::ImportSource;
 use crate::import::text::FileFormat;
-use crate::import::{ImportRun, StreamStart};
+use crate::import::{Importer, StreamStart};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::{LiveLine, TransferProgress, clean};
@@ -101,17 +101,17 @@ impl Live<'_> {
         let file = stream.spool.file();
         let source = ImportSource::open(&file, Some(FileFormat::Rdb))?;
         let gateway = self.cluster.take().await?;
-        let mut run = ImportRun::new(self.app, source, self.wanted.clone(), Some(gateway));
-        run.stream_start = Some(StreamStart::default());
-        let ended = run.finish().await;
-        run.shown.finish();
-        self.report = run.report;
+        let mut importer = Importer::new(self.app, source, self.wanted.clone(), Some(gateway));
+        importer.stream_start = Some(StreamStart::default());
+        let ended = importer.finish().await;
+        importer.shown.finish();
+        self.report = importer.report;
         ended?;
 
         // Free the file's disk space for the commands.
         std::fs::remove_file(&file).map_err(|error| spool::unwritable(&file, &error))?;
 
-        let StreamStart { database, deadlines } = run.stream_start.unwrap_or_default();
+        let StreamStart { database, deadlines } = importer.stream_start.unwrap_or_default();
         stream.reader.database = database;
         stream.reader.offset = stream.link.received.borrow().begin;
         stream.backlog_end = stream.received();

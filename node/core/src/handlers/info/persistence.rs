@@ -2,7 +2,7 @@
 
 use super::InfoLines;
 use crate::handlers::{CommandContext, saves};
-use dcache_state::saves::Runs;
+use dcache_state::saves::WorkHistory;
 use std::time::Duration;
 
 pub(super) fn persistence_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
@@ -12,7 +12,7 @@ pub(super) fn persistence_section(context: &CommandContext<'_>, lines: &mut Info
 
     let status = |has_failed: bool| if has_failed { "err" } else { "ok" };
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| i128::from(time.as_secs()));
-    let running = |runs: &Runs| seconds(runs.running_since.map(|since| node.now().saturating_sub(since)));
+    let running = |history: &WorkHistory| seconds(history.running_since.map(|since| node.now().saturating_sub(since)));
 
     let traffic = node.traffic();
     let changes = match state.settings {

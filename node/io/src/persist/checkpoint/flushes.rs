@@ -37,7 +37,8 @@ struct State {
     count: u64,
     /// The value of `count` after the last flush of each database.
     databases: BTreeMap<u16, u64>,
-    /// The value of `count` when the journal thread last attempted a checkpoint, and the reason why that is outstanding.
+    /// The value of `count` when the recorder thread last attempted a checkpoint, and the reason why that is
+    /// outstanding.
     attempted: u64,
     delay: Option<Delay>,
 }
@@ -71,7 +72,7 @@ impl UnsavedFlushes {
         self.state.lock().count
     }
 
-    /// Returns whether the journal thread has left the checkpoint for a flush to the `disk` thread.
+    /// Returns whether the recorder thread has left the checkpoint for a flush to the `disk` thread.
     pub fn is_checkpoint_overdue(&self) -> bool {
         self.state.lock().current_delay().is_some()
     }
@@ -82,7 +83,7 @@ impl UnsavedFlushes {
 }
 
 impl Store {
-    /// Notes a flush of `database`, or of all keys. Returns whether the journal thread has work to do.
+    /// Notes a flush of `database`, or of all keys. Returns whether the recorder thread has work to do.
     pub(in crate::persist) fn note_flush(&self, database: Option<u16>) -> bool {
         let mut state = self.unsaved_flushes.state.lock();
         let is_logged = self.is_log_live() && self.write_log().is_on();

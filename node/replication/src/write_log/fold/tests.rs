@@ -25,11 +25,11 @@ impl Log {
         self
     }
 
-    fn entry_in(mut self, slot: u16, unit: Option<u64>, position: Position, key: &str) -> Log {
+    fn entry_in(mut self, slot: u16, mini_transaction: Option<u64>, position: Position, key: &str) -> Log {
         let mut bytes = Vec::new();
         Effect::Remove { database: 0, slot, key: key.as_bytes() }.encode(&mut bytes);
 
-        record::put_entry(slots(), unit, position, &bytes, &mut self.0);
+        record::put_entry(slots(), mini_transaction, position, &bytes, &mut self.0);
         self
     }
 
@@ -94,7 +94,7 @@ fn cut_drops_only_earlier_entries_beyond_it() {
 }
 
 #[test]
-fn units_count_only_once_they_have_ended() {
+fn mini_transactions_count_only_once_they_have_ended() {
     let log = Log::default().start(1, Base::Saved).entry_in(0, Some(5), at(1, 1), "a");
     let log = log.entry_in(0, Some(6), at(1, 2), "x").entry(at(1, 3), "b").with(|out| record::put_end(5, out));
 

@@ -1,4 +1,5 @@
-//! The long tests of the single server: `DCACHE_SIM_SEEDS` seeds from `DCACHE_SIM_FIRST` on, and a mutant for each rule.
+//! The long tests of the single server: `DCACHE_SIM_SEEDS` seeds from `DCACHE_SIM_FIRST` on, and a mutant for each
+//! rule.
 
 use super::run;
 use crate::runs::number;
@@ -16,7 +17,7 @@ fn write_log_survives_crashes_and_power_failures() {
 #[test]
 fn write_log_mutants_are_caught() {
     for (rule, symptom) in [
-        (Rule::UnitsReplayWhole, "never existed"),
+        (Rule::MiniTransactionsReplayWhole, "never existed"),
         (Rule::RepliesAwaitTheLog, "lost writes"),
         (Rule::StrongRepliesAwaitTheSync, "lost writes"),
         (Rule::FilesAwaitTheLog, "never existed"),

@@ -1,5 +1,5 @@
-//! The long tests of the cluster's write log: `DCACHE_SIM_SEEDS` seeds from `DCACHE_SIM_FIRST` on, and a mutant for each
-//! rule. Every fourth seed is eventual.
+//! The long tests of the cluster's write log: `DCACHE_SIM_SEEDS` seeds from `DCACHE_SIM_FIRST` on, and a mutant for
+//! each rule. Every fourth seed is eventual.
 
 use crate::runs::{first_panic, number};
 use crate::world::{self, Setting};
@@ -46,7 +46,8 @@ fn failed_watch_leaves_the_replies_intact() {
 fn cluster_log_mutants_are_caught() {
     let mut missed = Vec::new();
 
-    // `UnitsReplayWhole` needs the log's thread to run inside a request, which only `single_server` simulates.
+    // `MiniTransactionsReplayWhole` needs the log's thread to run inside a request, which only `single_server`
+    // simulates.
     for (rule, first_seed) in [
         (Rule::FilesAwaitTheLog, 48),
         (Rule::SegmentsAwaitTheFiles, 1),

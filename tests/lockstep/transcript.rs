@@ -6,7 +6,7 @@ use std::time::Instant;
 
 const REQUESTS_MAX: usize = 60;
 
-pub struct Journal {
+pub struct Transcript {
     seed: u64,
     began: Instant,
     episodes: RefCell<Vec<String>>,
@@ -14,9 +14,9 @@ pub struct Journal {
     counts: RefCell<BTreeMap<&'static str, u64>>,
 }
 
-impl Journal {
-    pub fn new(seed: u64) -> Journal {
-        Journal {
+impl Transcript {
+    pub fn new(seed: u64) -> Transcript {
+        Transcript {
             seed,
             began: Instant::now(),
             episodes: RefCell::default(),
@@ -47,7 +47,7 @@ impl Journal {
     }
 }
 
-impl Drop for Journal {
+impl Drop for Transcript {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("episodes and incidents:\n{}", self.episodes.get_mut().join("\n"));

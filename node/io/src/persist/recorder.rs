@@ -1,8 +1,8 @@
-//! The `journal` thread, which puts flushes, invalidations and the first writes of clean partitions on record.
+//! The `recorder` thread, which puts flushes, invalidations and the first writes of clean partitions on record.
 //!
 //! ```text
 //! worker:  update the index in memory ─► queue the I/O ─► hold the reply ········► send it
-//! journal:                               write `empty.json`, remove files, append to `marks.log` ─┘
+//! recorder:                              write `empty.json`, remove files, append to `marks.log` ─┘
 //! ```
 //!
 //! Workers never wait for the disk, and take no lock that is held during I/O. A disk that hangs therefore delays only
@@ -29,9 +29,9 @@ use std::sync::{Arc, OnceLock, Weak};
 /// Maximum size of the queued invalidation records. Beyond it, the log is removed and later rewritten from memory.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
 
-/// The work that is waiting for the journal thread.
+/// The work that is waiting for the recorder thread.
 #[derive(Default)]
-pub(super) struct Journal {
+pub(super) struct Recorder {
     queue: Mutex<Queue>,
     /// Whether the last attempt failed. LOCK: held while queued work is carried out, so that it completes in order.
     is_failing: Mutex<bool>,
@@ -40,9 +40,9 @@ pub(super) struct Journal {
     wake: OnceLock<Wake>,
 }
 
-impl std::fmt::Debug for Journal {
+impl std::fmt::Debug for Recorder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Journal").finish_non_exhaustive()
+        f.debug_struct("Recorder").finish_non_exhaustive()
     }
 }
 
@@ -99,7 +99,7 @@ impl PersistenceHook for StoreHook {
             return;
         }
         if has_member_log {
-            store.journal.is_log_outdated.store(true, Relaxed);
+            store.recorder.is_log_outdated.store(true, Relaxed);
         }
 
         let has_files = store.writing.is_locked() || !store.dir.is_empty();
@@ -143,21 +143,21 @@ impl PersistenceHook for StoreHook {
 
 impl Store {
     fn enqueue(&self, add: impl FnOnce(&mut Queue)) {
-        let mut queue = self.journal.queue.lock();
+        let mut queue = self.recorder.queue.lock();
         add(&mut queue);
         let number = self.core.replication().disk_writes.queue();
         debug_assert!(number > queue.newest, "writes are queued in the order of their numbers");
         let was_empty = std::mem::replace(&mut queue.newest, number) == 0;
         drop(queue);
 
-        if let Some(wake) = self.journal.wake.get().filter(|_| was_empty) {
+        if let Some(wake) = self.recorder.wake.get().filter(|_| was_empty) {
             wake();
         }
     }
 
-    /// Registers `wake` to be called when [`Store::write_journal`] has work. Only the first call takes effect.
-    pub fn on_journal_work(&self, wake: Wake) {
-        self.journal.wake.get_or_init(|| wake);
+    /// Registers `wake` to be called when [`Store::record_pending`] has work. Only the first call takes effect.
+    pub fn on_recorder_work(&self, wake: Wake) {
+        self.recorder.wake.get_or_init(|| wake);
     }
 
     /// Returns whether a power failure could be followed by the load of a file that was written at shutdown.
@@ -169,7 +169,7 @@ impl Store {
     }
 
     fn void_outdated_log(&self) -> std::io::Result<()> {
-        let is_outdated = &self.journal.is_log_outdated;
+        let is_outdated = &self.recorder.is_log_outdated;
 
         match is_outdated.swap(false, Relaxed) && !self.is_log_live() {
             true => self.void_manifest().inspect_err(|_| is_outdated.store(true, Relaxed)),
@@ -178,9 +178,9 @@ impl Store {
     }
 
     /// Carries out the queued I/O and any that failed earlier, and releases the replies that wait for it.
-    pub fn write_journal(&self) {
-        let mut is_failing = self.journal.is_failing.lock();
-        let Queue { newest, has_gap, records, dirty, .. } = std::mem::take(&mut *self.journal.queue.lock());
+    pub fn record_pending(&self) {
+        let mut is_failing = self.recorder.is_failing.lock();
+        let Queue { newest, has_gap, records, dirty, .. } = std::mem::take(&mut *self.recorder.queue.lock());
         debug_assert!(!has_gap || records.is_empty(), "a queue with a gap keeps no records");
 
         self.record_dirty(&dirty);
@@ -221,12 +221,12 @@ impl Store {
     }
 }
 
-/// Runs the journal thread until the process ends.
-pub fn run_journal(store: &Store) {
+/// Runs the recorder thread until the process ends.
+pub fn run_recorder(store: &Store) {
     let thread = std::thread::current();
-    store.on_journal_work(Arc::new(move || thread.unpark()));
+    store.on_recorder_work(Arc::new(move || thread.unpark()));
     loop {
-        store.write_journal();
+        store.record_pending();
         std::thread::park();
     }
 }
@@ -256,7 +256,7 @@ mod tests {
         store
     }
 
-    /// Invalidates a tag and returns the reply. Of the background threads, only the journal's runs.
+    /// Invalidates a tag and returns the reply. Of the background threads, only the recorder's runs.
     fn invalidate(store: &Store, tag: &str) -> String {
         let core = &store.core;
         let wake: Wake = Arc::new(|| {});
@@ -273,8 +273,8 @@ mod tests {
         }
 
         let mut held = HeldReplies::new(out, waits, core.replication(), &wake);
-        store.write_journal();
-        assert!(held.settle(core.replication()), "the journal has released the reply");
+        store.record_pending();
+        assert!(held.settle(core.replication()), "the recorder has released the reply");
         String::from_utf8_lossy(&held.bytes).into_owned()
     }
 
