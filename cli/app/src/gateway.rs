@@ -70,11 +70,6 @@ impl GatewayClient {
         Box::pin(async { Ok(self.control()?.node().await?) })
     }
 
-    /// Returns the cluster's protocol level.
-    pub fn level(&self) -> ControlRequest<'_, Result<u16>> {
-        Box::pin(async { Ok(self.control()?.cluster().await?.level) })
-    }
-
     /// Returns the settings of all namespaces.
     pub fn namespaces(&self) -> ControlRequest<'_, Result<Vec<NamespaceSpec>>> {
         Box::pin(async { Ok(self.control()?.namespaces().await?.into_iter().map(|status| status.spec).collect()) })

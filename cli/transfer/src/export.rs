@@ -133,15 +133,10 @@ async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
 
     for _ in 0..TRIES {
         let before = gateway.primaries().await?;
-        let level = gateway.level().await?;
         let mut file = ExportFile::create(path).map_err(|error| unwritable(path, &error))?;
         let report = fill(app, args, &mut gateway, &source, &mut file).await?;
         if gateway.primaries().await? != before {
             app.out.status("partitions moved during the export, so keys may be missing; restarting the export");
-            continue;
-        }
-        if gateway.level().await? != level {
-            app.out.status("the cluster was upgraded during the export, so keys may repeat; restarting the export");
             continue;
         }
 

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn level_9_cursor_restarts_the_scan() {
+    fn foreign_cursor_restarts_the_scan() {
         let engine_cursor: u64 = (1 << 38) - 1;
         for number in [0, engine_cursor, 4095 << 40 | engine_cursor] {
             assert_eq!(Cursor::decode(number), Cursor::at(0));

@@ -12,8 +12,7 @@
 //!
 //! Redis aborts if it loads a file with a duplicate key. When a slot's table splits, a scan can repeat a key shortly
 //! after first returning it, so recent names are remembered. If partitions move during the scan, keys can also be
-//! repeated much later, or missed below protocol level 10. The scan also starts again when the cluster reaches that
-//! level. The driver must detect both and restart the export.
+//! repeated much later. The driver must detect that and restart the export.
 
 mod large;
 

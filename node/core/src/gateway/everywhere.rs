@@ -15,10 +15,6 @@ use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::view::{View, ViewNode};
 use std::time::Duration;
 
-/// Time limit for retrying on all nodes because the epoch changed during the request. A node of release 0.2.0 also
-/// counts the keys of slots that it has gained meanwhile.
-const STABLE_EPOCH_TIMEOUT: Duration = Duration::from_millis(250);
-
 /// State of a request that is in progress on all nodes.
 #[derive(Debug)]
 pub(super) struct Everywhere {
@@ -140,13 +136,10 @@ impl CompletedReply<'_> {
         out: &mut ReplyBuffer,
     ) -> Result<Option<PendingReply>, WireError> {
         let is_of_slots = is_of_slots(&self.origin, all.gather);
-        let elapsed = self.node.now().saturating_sub(self.origin.started);
-        let is_old = is_of_slots && self.origin.epoch != self.view.epoch() && elapsed < STABLE_EPOCH_TIMEOUT;
         let failed = replies.iter().enumerate().find_map(|(index, reply)| Some((index, *reply.as_ref().err()?)));
         match failed {
             Some((_, error)) if self.may_retry_all(error, is_of_slots) => return self.retry_all(all, out),
             Some((index, error)) => return Err(self.explain(index, error)),
-            None if is_old && !replies.is_empty() => return self.retry_all(all, out),
             None => {}
         }
 
