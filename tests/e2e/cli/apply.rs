@@ -48,6 +48,53 @@ fn second_run_leaves_the_epoch_unchanged() {
 }
 
 #[test]
+fn printed_yaml_round_trips() {
+    let home = Home::new();
+    let source = Node::start(&home, "n1", &[]);
+    let target = Node::start(&home, "n2", &[]);
+    let apply_text = |node: &Node, text: &str, flags: &[&str]| {
+        run_with_input(node.dcache(&home).args(["apply", "-f", "-", "--yes"]).args(flags), text.as_bytes())
+    };
+    let print = |node: &Node, command: &str| {
+        let args: Vec<&str> = command.split(' ').chain(["-o", "yaml"]).collect();
+        node.ok(&home, &args).text().to_owned()
+    };
+
+    let unscheduled = print(&source, "snapshot schedule");
+    let namespace =
+        format!("{NAMESPACE}\ndefault-ttl: 5m\nmemory-max: 8MiB\nstale-while-revalidate: 1m\ncompress: auto");
+    let user = format!("{USER}\nenabled: false\npassword-hash: {}", hash_password(b"hunter2"));
+    let schedule = format!("kind: SnapshotSchedule\nevery: 6h\nkeep: 2\nto: {}", home.path().display());
+    apply(&home, &source, &[&namespace, &user, &schedule, "kind: Settings\nsettings: {timeout: 5m}"], &[], 0);
+
+    let objects = ["namespace show a", "user show app", "snapshot schedule", "config diff"];
+    let lists = ["namespace list", "user list", "config get", "pin list"];
+    for command in objects.into_iter().chain(lists) {
+        let text = print(&source, command);
+        let drift = apply_text(&source, &text, &["--dry-run", "--exit-code"]);
+        assert_eq!(drift.code, 0, "{command}: {drift:?}");
+
+        assert_eq!(apply_text(&target, &text, &[]).code, 0, "{command}");
+    }
+    assert_eq!(print(&target, "snapshot schedule"), print(&source, "snapshot schedule"));
+    assert_eq!(
+        print(&target, "user show app"),
+        print(&source, "user show app").replace("passwords: 1", "passwords: 0")
+    );
+
+    // An edit takes effect, also of a value that is listed as inherited.
+    let edited = home.file("a.yaml", print(&source, "namespace show a").replacen("eviction: auto", "eviction: lfu", 1));
+    source.ok(&home, &["namespace", "set", "-f", edited.to_str().unwrap()]);
+    assert!(print(&source, "namespace show a").contains("eviction: lfu"));
+
+    let contradicting = print(&source, "user show app").replace("enabled: false", "enabled: true");
+    assert!(apply_text(&source, &contradicting, &[]).stderr.contains("`rules` contradicts `enabled`"));
+
+    assert_eq!(apply_text(&source, &unscheduled, &[]).code, 0);
+    assert_eq!(print(&source, "snapshot schedule"), unscheduled);
+}
+
+#[test]
 fn invalid_document_prevents_every_change() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);

@@ -4,6 +4,7 @@
 //! commits that diff atomically.
 
 mod documents;
+mod kinds;
 
 use super::layout::require_level;
 use crate::args::apply::Apply;

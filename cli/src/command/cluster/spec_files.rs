@@ -4,6 +4,7 @@
 //! durations take the same units as on the command line.
 
 use dcache_app::error::{CliError, Result};
+use dcache_base::yaml::{load_yaml, parse_yaml, read_config};
 use dcache_protocol::address::parse_address;
 use dcache_protocol::compression::Compress;
 use dcache_protocol::control::{
@@ -13,10 +14,11 @@ use dcache_protocol::namespace::{Inheritable, NamespaceDeclaration, Reads, Stron
 use dcache_protocol::size::{parse_duration_ms, parse_size};
 use dcache_protocol::{Consistency, Eviction, EvictionScope, FailureTimeout, Match, NamespaceSpec, Persist, Placement};
 use serde::de::value::MapAccessDeserializer;
-use serde::de::{Error as _, MapAccess, Visitor};
+use serde::de::{Error as _, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use std::collections::BTreeSet;
 use std::fmt;
+use std::fs::File;
 use std::path::Path;
 
 #[derive(Deserialize)]
@@ -118,8 +120,24 @@ pub(super) struct NamespaceFile {
     inherited: Option<BTreeSet<Inheritable>>,
 }
 
+/// A namespace as `-o yaml` prints it. Its stats are ignored.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PrintedNamespace {
+    #[serde(rename = "apiVersion")]
+    api_version: Option<String>,
+    kind: Option<String>,
+    pub spec: NamespaceFile,
+    #[serde(default, rename = "figures")]
+    _stats: IgnoredAny,
+    #[serde(default, rename = "missing")]
+    _missing: IgnoredAny,
+    #[serde(default, rename = "warnings")]
+    _warnings: IgnoredAny,
+}
+
 pub fn load_cluster(path: &Path) -> Result<ClusterSpec> {
-    let file: ClusterFile = dcache_base::yaml::load_yaml(path)?;
+    let file: ClusterFile = load_yaml(path)?;
     check_header(path, &file.api_version, &file.kind, "Cluster")?;
     let failure_timeout = file
         .failure_timeout
@@ -140,7 +158,22 @@ pub fn load_cluster(path: &Path) -> Result<ClusterSpec> {
 }
 
 pub fn load_namespace(path: &Path) -> Result<NamespaceDeclaration> {
-    let file: NamespaceFile = dcache_base::yaml::load_yaml(path)?;
+    #[derive(Deserialize)]
+    struct Shape {
+        spec: Option<IgnoredAny>,
+    }
+
+    let name = path.display().to_string();
+    let text = read_config(File::open(path), &name)?;
+
+    let file = match parse_yaml::<Shape>(&text, &name)?.spec {
+        Some(_) => {
+            let PrintedNamespace { api_version, kind, spec, .. } = parse_yaml(&text, &name)?;
+            NamespaceFile { api_version, kind, ..spec }
+        }
+        None => parse_yaml(&text, &name)?,
+    };
+
     check_header(path, &file.api_version, &file.kind, "Namespace")?;
     file.declaration(path)
 }
@@ -219,7 +252,7 @@ struct ByteSize(Option<u64>);
 
 /// A duration in milliseconds, written with a unit or as a bare number of seconds.
 #[derive(Default)]
-struct DurationMs(Option<u64>);
+pub(super) struct DurationMs(pub Option<u64>);
 
 /// A duration in milliseconds, written with a unit or as a bare number of milliseconds.
 #[derive(Default)]

@@ -2,19 +2,20 @@
 //!
 //! Each document is parsed twice: once for its `kind`, and once as that kind, so that errors keep their positions.
 
-use crate::command::cluster::spec_files::NamespaceFile;
+use super::kinds::{
+    DocumentHeader, DocumentKind, ListDocument, ScheduleDocument, SettingsDocument, Strings, UserDocument,
+};
+use crate::command::cluster::spec_files::{NamespaceFile, PrintedNamespace};
 use dcache_app::auth::secret;
 use dcache_app::error::{CliError, Result};
 use dcache_base::yaml::{parse_yaml, read_config};
-use dcache_protocol::Role;
 use dcache_protocol::apply::{ApplyRequest, DeclaredUser};
 use dcache_protocol::control::API_VERSION;
 use dcache_protocol::namespace::{PinPattern, PinRule};
 use dcache_protocol::settings::SNAPSHOT_SCHEDULE;
 use dcache_protocol::snapshot::Schedule;
 use dcache_protocol::user::{check_user_name, hash_password};
-use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -54,89 +55,6 @@ pub fn load(paths: &[PathBuf]) -> Result<ApplyRequest> {
     Ok(loader.request)
 }
 
-#[derive(Deserialize)]
-struct DocumentHeader {
-    #[serde(rename = "apiVersion")]
-    api_version: String,
-    kind: DocumentKind,
-}
-
-#[derive(Deserialize)]
-enum DocumentKind {
-    Namespace,
-    PinRuleList,
-    User,
-    Settings,
-    SnapshotSchedule,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-struct UserDocument {
-    #[serde(rename = "apiVersion")]
-    _api_version: IgnoredAny,
-    #[serde(rename = "kind")]
-    _kind: IgnoredAny,
-    name: String,
-    rules: Strings,
-    role: Option<Role>,
-    enabled: Option<bool>,
-    password_file: Option<Strings>,
-    password_hash: Option<Strings>,
-}
-
-/// The output of `dcache pin list -o yaml`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PinRulesDocument {
-    #[serde(rename = "apiVersion")]
-    _api_version: IgnoredAny,
-    #[serde(rename = "kind")]
-    _kind: IgnoredAny,
-    /// Must be written even if it is empty, so that a truncated file does not remove every rule.
-    items: Option<Vec<PinRule>>,
-    #[serde(default, rename = "warnings")]
-    _warnings: IgnoredAny,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct SettingsDocument {
-    #[serde(rename = "apiVersion")]
-    _api_version: IgnoredAny,
-    #[serde(rename = "kind")]
-    _kind: IgnoredAny,
-    settings: BTreeMap<String, String>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ScheduleDocument {
-    #[serde(rename = "apiVersion")]
-    _api_version: IgnoredAny,
-    #[serde(rename = "kind")]
-    _kind: IgnoredAny,
-    every: String,
-    keep: u16,
-    to: String,
-}
-
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "`rules`, `password-file` and `password-hash` take a string or a list of strings")]
-enum Strings {
-    One(String),
-    Many(Vec<String>),
-}
-
-impl Strings {
-    fn into_vec(self) -> Vec<String> {
-        match self {
-            Strings::One(text) => vec![text],
-            Strings::Many(all) => all,
-        }
-    }
-}
-
 /// One YAML document of a file.
 struct Document<'a> {
     path: &'a Path,
@@ -164,6 +82,12 @@ impl Document<'_> {
             CliError { why: Some(format!("at {}", position.unwrap_or(&self.place()))), ..error }
         })
     }
+
+    /// Parses the document as a list.
+    fn items<T: DeserializeOwned>(&self) -> Result<Vec<T>> {
+        let list: ListDocument<T> = self.parse()?;
+        list.items.ok_or_else(|| self.error("`items` is missing; for an empty list, write `items: []`"))
+    }
 }
 
 #[derive(Default)]
@@ -179,36 +103,38 @@ impl Loader {
         if header.api_version != API_VERSION {
             return Err(document.error(format!("apiVersion must be {API_VERSION}")));
         }
+
         match header.kind {
-            DocumentKind::Namespace => {
-                let declaration = document.parse::<NamespaceFile>()?.declaration(document.path)?;
-                declaration.check().map_err(|why| document.error(why))?;
-                self.declare(document, format!("namespace {}", declaration.spec.name))?;
-                self.request.namespaces.push(declaration);
-                Ok(())
+            DocumentKind::Namespace if header.spec.is_some() => {
+                self.add_namespace(document, document.parse::<PrintedNamespace>()?.spec)
+            }
+            DocumentKind::Namespace => self.add_namespace(document, document.parse()?),
+            DocumentKind::NamespaceList => {
+                let mut items = document.items::<PrintedNamespace>()?.into_iter();
+                items.try_for_each(|item| self.add_namespace(document, item.spec))
             }
             DocumentKind::PinRuleList => self.add_pin_rules(document),
-            DocumentKind::User => self.add_user(document),
-            DocumentKind::Settings => {
-                let SettingsDocument { settings, .. } = document.parse()?;
-                settings.into_iter().try_for_each(|(name, value)| self.add_setting(document, name, value))
+            DocumentKind::User => self.add_user(document, document.parse()?),
+            DocumentKind::UserList => {
+                let mut items = document.items()?.into_iter();
+                items.try_for_each(|item| self.add_user(document, item))
             }
-            DocumentKind::SnapshotSchedule => {
-                let ScheduleDocument { every, keep, to, .. } = document.parse()?;
-                let every_ms = dcache_protocol::size::parse_duration_ms(&every).map_err(|why| document.error(why))?;
-                let text = Schedule { every_ms, keep, to }.to_string();
-                if text.parse::<Schedule>().map_err(|why| document.error(why))?.every_ms != every_ms {
-                    return Err(document.error("`every` can combine only two adjacent units, as in 1h30m"));
-                }
-                self.add_setting(document, SNAPSHOT_SCHEDULE.into(), text)
-            }
+            DocumentKind::Settings => self.add_settings(document),
+            DocumentKind::SnapshotSchedule => self.add_schedule(document),
         }
     }
 
+    fn add_namespace(&mut self, document: &Document<'_>, file: NamespaceFile) -> Result<()> {
+        let declaration = file.declaration(document.path)?;
+        declaration.check().map_err(|why| document.error(why))?;
+
+        self.declare(document, format!("namespace {}", declaration.spec.name))?;
+        self.request.namespaces.push(declaration);
+        Ok(())
+    }
+
     fn add_pin_rules(&mut self, document: &Document<'_>) -> Result<()> {
-        let PinRulesDocument { items, .. } = document.parse()?;
-        let rules =
-            items.ok_or_else(|| document.error("`items` is missing; to remove all rules, write `items: []`"))?;
+        let rules = document.items::<PinRule>()?;
         for PinRule { pattern } in &rules {
             pattern.parse::<PinPattern>().map_err(|why| document.error(format!("{pattern:?}: {why}")))?;
         }
@@ -218,8 +144,8 @@ impl Loader {
         Ok(())
     }
 
-    fn add_user(&mut self, document: &Document<'_>) -> Result<()> {
-        let UserDocument { name, rules, role, enabled, password_file, password_hash, .. } = document.parse()?;
+    fn add_user(&mut self, document: &Document<'_>, user: UserDocument) -> Result<()> {
+        let UserDocument { name, rules, role, enabled, password_file, password_hash, any_password, .. } = user;
         check_user_name(&name).map_err(|why| document.error(format!("invalid user name {name:?}: {why}")))?;
 
         let hashes = password_hash.into_iter().flat_map(Strings::into_vec);
@@ -227,12 +153,54 @@ impl Loader {
         for file in password_file.into_iter().flat_map(Strings::into_vec) {
             password_hashes.push(hash_password(secret::from_file(&document.path.with_file_name(file))?.as_bytes()));
         }
-        let user =
-            DeclaredUser { enabled: enabled.unwrap_or(true), rules: rules.into_vec().join(" "), role, password_hashes };
+
+        let enabled = enabled.unwrap_or(true);
+        let mut rules = rules.into_vec().join(" ");
+        if let Some(any_password) = any_password {
+            rules = unprinted(&rules, enabled, any_password)
+                .map_err(|why| document.error(format!("user {name}: {why}")))?;
+        }
+
+        let user = DeclaredUser { enabled, rules, role, password_hashes };
         user.check().map_err(|why| document.error(why))?;
+
         self.declare(document, format!("user {name}"))?;
         self.request.users.insert(name, user);
         Ok(())
+    }
+
+    fn add_settings(&mut self, document: &Document<'_>) -> Result<()> {
+        let SettingsDocument { settings, items, .. } = document.parse()?;
+        if settings.is_none() && items.is_none() {
+            return Err(document.error("`settings` is missing; to declare none, write `settings: {}`"));
+        }
+
+        let printed = items.into_iter().flatten().map(|item| (item.name, item.value));
+        for (name, value) in settings.into_iter().flatten().chain(printed) {
+            self.add_setting(document, name, value)?;
+        }
+        Ok(())
+    }
+
+    fn add_schedule(&mut self, document: &Document<'_>) -> Result<()> {
+        let ScheduleDocument { every, every_ms, keep, to, warnings, .. } = document.parse()?;
+        if every.0.is_some() && every_ms.is_some() {
+            return Err(document.error("`every` and `everyMs` are the same setting; remove one of them"));
+        }
+
+        let schedule = match (every.0.or(every_ms), keep, to) {
+            (Some(every_ms), Some(keep), Some(to)) => Schedule { every_ms, keep, to },
+            (None, None, None) if warnings.is_some() => {
+                return self.add_setting(document, SNAPSHOT_SCHEDULE.into(), "off".into());
+            }
+            _ => return Err(document.error("a schedule needs `every`, `keep` and `to`")),
+        };
+
+        let text = schedule.to_string();
+        if text.parse::<Schedule>().map_err(|why| document.error(why))?.every_ms != schedule.every_ms {
+            return Err(document.error("`every` can combine only two adjacent units, as in 1h30m"));
+        }
+        self.add_setting(document, SNAPSHOT_SCHEDULE.into(), text)
     }
 
     fn add_setting(&mut self, document: &Document<'_>, name: String, value: String) -> Result<()> {
@@ -245,6 +213,20 @@ impl Loader {
         let first = self.places.insert(object.clone(), document.place());
         first.map_or(Ok(()), |first| Err(document.error(format!("{object} is already declared at {first}"))))
     }
+}
+
+/// Removes `on` or `off` from printed rules. Fails if an edit has made the rules contradict the fields that repeat them.
+fn unprinted(rules: &str, enabled: bool, any_password: bool) -> std::result::Result<String, &'static str> {
+    let (state, opposite) = if enabled { ("on", "off") } else { ("off", "on") };
+    let words: Vec<&str> = rules.split_whitespace().filter(|word| *word != state).collect();
+
+    if words.contains(&opposite) {
+        return Err("`rules` contradicts `enabled`; remove `on` or `off` from the rules");
+    }
+    if words.contains(&"nopass") != any_password {
+        return Err("`anyPassword` must be true exactly if `rules` has `nopass`");
+    }
+    Ok(words.join(" "))
 }
 
 fn name_of(path: &Path) -> String {
