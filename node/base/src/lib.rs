@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! yaml           configuration files, with errors that point at the line
-//! password       password files
+//! password, pem  password files, certificates and private keys
 //! text           the one decoder of text files and request bodies
 //! disk           the file system as a trait, and durable replacement of files
 //! new_file       output files at a path that the user chose
@@ -19,6 +19,7 @@ pub mod error;
 pub mod new_file;
 pub mod password;
 pub mod paths;
+pub mod pem;
 pub mod text;
 pub mod xdg;
 pub mod yaml;

@@ -7,7 +7,6 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, Read};
-use std::path::Path;
 
 /// Bytes that are not text. The message never quotes them, because they may be a secret.
 pub struct InvalidText {
@@ -47,11 +46,6 @@ pub fn read(source: impl Read, bytes_max: u64) -> io::Result<String> {
     }
 
     decode(&bytes).map(Cow::into_owned).map_err(|invalid| io::Error::new(io::ErrorKind::InvalidData, invalid))
-}
-
-/// Reads a PEM file, for a parser that takes bytes. The text around its blocks may be in any encoding.
-pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
-    Ok(decode_lossy(&std::fs::read(path)?).into_owned().into_bytes())
 }
 
 /// Returns a reader that converts a large `source` to UTF-8 without a byte order mark. UTF-8 passes unchecked, so that

@@ -1,10 +1,9 @@
 //! Client-side TLS: trusted CAs, the client certificate, and the reasons that a handshake can fail.
 
 use crate::Error;
-use dcache_base::text::read_pem;
+use dcache_base::pem;
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
 use rustls_platform_verifier::BuilderVerifierExt;
 use std::fmt;
@@ -57,9 +56,8 @@ impl Tls {
             None => builder.with_no_client_auth(),
             Some((cert, key)) => {
                 let chain = certificates(cert).map_err(failed(Some(cert)))?;
-                let pem = read_pem(key).map_err(|error| failed(Some(key))(error.to_string()))?;
-                let private =
-                    PrivateKeyDer::from_pem_slice(&pem).map_err(|error| failed(Some(key))(error.to_string()))?;
+                let text = pem::read(key).map_err(|error| failed(Some(key))(error.to_string()))?;
+                let private = pem::private_key(&text).map_err(|why| failed(Some(key))(why.into()))?;
                 let fits = builder.with_client_auth_cert(chain, private);
                 fits.map_err(|error| {
                     failed(Some(cert))(match explain(&error) {
@@ -94,13 +92,8 @@ impl Tls {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let pem = read_pem(path).map_err(|error| error.to_string())?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    match found {
-        Ok(found) if found.is_empty() => Err("the file contains no PEM certificate".into()),
-        Ok(found) => Ok(found),
-        Err(error) => Err(error.to_string()),
-    }
+    let text = pem::read(path).map_err(|error| error.to_string())?;
+    Ok(pem::certificates(&text)?)
 }
 
 /// Describes the certificate errors that rustls reports only by their internal names, as a phrase that follows "the

@@ -2,13 +2,12 @@
 
 use super::PgError;
 use aws_lc_rs::digest;
-use dcache_base::text::read_pem;
+use dcache_base::pem;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use rustls_platform_verifier::BuilderVerifierExt;
@@ -83,8 +82,8 @@ impl TlsSettings {
 
         let Some(certificate) = &self.certificate else { return Ok(builder.with_no_client_auth()) };
         let path = self.key.as_ref().ok_or_else(|| PgError::Security("sslcert requires sslkey".into()))?;
-        let pem = read_pem(path).map_err(|error| unreadable(path, error))?;
-        let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|error| unreadable(path, error))?;
+        let text = pem::read(path).map_err(|error| unreadable(path, error))?;
+        let key = pem::private_key(&text).map_err(|why| unreadable(path, why))?;
 
         builder.with_client_auth_cert(read_certificates(certificate)?, key).map_err(failed)
     }
@@ -107,13 +106,8 @@ pub fn channel_binding(stream: &TlsStream<TcpStream>) -> Option<Vec<u8>> {
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PgError> {
-    let pem = read_pem(path).map_err(|error| unreadable(path, error))?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-
-    match found.map_err(|error| unreadable(path, error))? {
-        none if none.is_empty() => Err(unreadable(path, "it contains no PEM certificate")),
-        certificates => Ok(certificates),
-    }
+    let text = pem::read(path).map_err(|error| unreadable(path, error))?;
+    pem::certificates(&text).map_err(|why| unreadable(path, why))
 }
 
 fn unreadable(path: &Path, why: impl Display) -> PgError {

@@ -4,26 +4,21 @@
 
 use crate::net::tls::TlsSettings;
 use dcache_base::error::ConfigError;
+use dcache_base::pem;
 use dcache_protocol::encoding::to_hex;
 use dcache_protocol::tls::{Certificate, TlsMode};
 use rustls::client::verify_server_name;
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::{NoClientAuth, ParsedCertificate, ProducesTickets, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
-use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Version;
-
-/// Maximum size of a certificate or key file. A bundle of all public CAs is about a fifth of this.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Size of the session cache, for clients that resume without a ticket, as TLS 1.2 clients may.
 const SESSIONS_MAX: usize = 1024;
@@ -33,10 +28,10 @@ const NOT_VERSION_3: &str = "is not X.509 version 3; issue it again with an exte
 
 /// The unparsed contents of the certificate, key and CA files.
 pub struct TlsFileContents {
-    cert: Vec<u8>,
-    key: Vec<u8>,
+    cert: String,
+    key: String,
     /// The path and the contents of each file with CA certificates.
-    ca: Vec<(PathBuf, Vec<u8>)>,
+    ca: Vec<(PathBuf, String)>,
 }
 
 impl TlsFileContents {
@@ -82,11 +77,7 @@ impl TlsFileContents {
         check_names(settings, &chain[0])?;
         let leaf = chain[0].clone();
 
-        let private = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| {
-            let why = match error {
-                pem::Error::NoItemsFound => "the file contains no unencrypted PEM private key".into(),
-                error => error.to_string(),
-            };
+        let private = pem::private_key(&self.key).map_err(|why| {
             unusable(&settings.key, why)
                 .hint(format!("if the key has a passphrase, remove it: openssl pkey -in {key} -out node.key"))
         })?;
@@ -122,33 +113,17 @@ impl TlsFileContents {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, ConfigError> {
-    let mut bytes = Vec::new();
-    let file = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    match file {
-        Err(error) => Err(unusable(path, error.to_string()).hint("check the path and its permissions")),
-        Ok(_) if bytes.len() as u64 > FILE_BYTES_MAX => Err(unusable(
-            path,
-            format!("the file is larger than {FILE_BYTES_MAX} bytes, so it cannot be a certificate or key"),
-        )),
-        Ok(_) => Ok(dcache_base::text::decode_lossy(&bytes).into_owned().into_bytes()),
-    }
+fn read(path: &Path) -> Result<String, ConfigError> {
+    pem::read(path).map_err(|error| unusable(path, error.to_string()).hint("check the path and its permissions"))
 }
 
 fn unusable(path: &Path, why: impl Into<String>) -> ConfigError {
     ConfigError::usage(format!("cannot use {}", path.display())).why(why)
 }
 
-/// Parses all certificates in a PEM file. Fails if there are none.
-fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
-    match found {
-        Ok(found) if found.is_empty() => {
-            Err(unusable(path, "the file contains no PEM certificate (-----BEGIN CERTIFICATE-----)"))
-        }
-        Ok(found) => Ok(found),
-        Err(error) => Err(unusable(path, error.to_string())),
-    }
+/// Parses all certificates in the `text` of the file at `path`. Fails if there are none.
+fn certificates(path: &Path, text: &str) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
+    pem::certificates(text).map_err(|why| unusable(path, why))
 }
 
 /// Returns the files in `dir` that OpenSSL would trust: those with a name such as `9d66eef0.0`.
@@ -171,7 +146,7 @@ fn hashed_files(dir: &Path) -> Result<Vec<PathBuf>, ConfigError> {
     Ok(paths)
 }
 
-fn authorities(files: &[(PathBuf, Vec<u8>)]) -> Result<RootCertStore, ConfigError> {
+fn authorities(files: &[(PathBuf, String)]) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
     for (path, bytes) in files {
         for certificate in certificates(path, bytes)? {

@@ -27,9 +27,9 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, CommonState, RootCertStore, ServerConfig};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -338,7 +338,7 @@ impl Proof {
     fn new(authority: &Authority, pair: &CertificatePair) -> Result<Proof, String> {
         let describe = |error: &dyn std::fmt::Display| error.to_string();
         let own = CertificateDer::from_pem_slice(pair.certificate.as_bytes()).map_err(|error| describe(&error))?;
-        let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).map_err(|error| describe(&error))?;
+        let key = dcache_base::pem::private_key(&pair.key)?;
 
         let mut roots = RootCertStore::empty();
         // Include the root in the chain for joining nodes, which know only its fingerprint.
