@@ -24,11 +24,11 @@ use local::LocalServer;
 use rows::{RowWriter, TextFormat};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::fs::File;
+use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Maximum number of attempts. The export restarts if a partition's primary changes while it runs.
 const TRIES: u32 = 3;

@@ -20,6 +20,7 @@ mod report;
 mod requests;
 mod snapshot;
 mod source;
+mod table;
 pub mod text;
 mod whole_rows;
 

@@ -17,7 +17,8 @@ use dcache_rdb::file::{KeyRecord, Record};
 use dcache_rdb::value::Element;
 use dcache_rdb::{Id, RdbKind};
 use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
@@ -42,7 +43,7 @@ pub struct Row {
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
     #[serde(default)]
-    pub value: Value,
+    pub value: RowValue,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,
     #[serde(default, deserialize_with = "expiry", skip_serializing_if = "Option::is_none")]
@@ -52,7 +53,7 @@ pub struct Row {
     /// The TTL, as a duration such as `10m` or a number of seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<Value>,
-    #[serde(default, skip_serializing_if = "is_first")]
+    #[serde(default, deserialize_with = "database", skip_serializing_if = "is_first")]
     pub database: u16,
     /// Whether a string that looks like a cached value is data, which is not evicted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -64,33 +65,85 @@ pub struct Row {
     _size_bytes: IgnoredAny,
 }
 
+/// The value of a row.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum RowValue {
+    Text(String),
+    /// Unparsed JSON, so that numbers such as `19.90` keep their digits.
+    Json(Box<RawValue>),
+}
+
+impl Default for RowValue {
+    fn default() -> RowValue {
+        RowValue::Json(RawValue::NULL.to_owned())
+    }
+}
+
+impl<'de> Deserialize<'de> for RowValue {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<RowValue, D::Error> {
+        Box::deserialize(deserializer).map(RowValue::Json)
+    }
+}
+
+/// An entry in the value of a stream.
+#[derive(Deserialize)]
+struct StreamEntry<'a> {
+    #[serde(default)]
+    id: Value,
+    #[serde(default, borrow)]
+    fields: Vec<&'a RawValue>,
+}
+
 #[allow(clippy::trivially_copy_pass_by_ref)]
 fn is_first(database: &u16) -> bool {
     *database == 0
 }
 
 /// Reads an expiry in milliseconds, which may be [`NO_EXPIRY`].
-fn expiry<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+fn expiry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     match Value::deserialize(deserializer)? {
-        value if value == NO_EXPIRY => Ok(None),
-        value if value.as_i64().is_some_and(i64::is_negative) => {
+        value if value.as_f64() == Some(NO_EXPIRY as f64) => Ok(None),
+        value if value.as_f64().is_some_and(|ms| ms < 0.0) => {
             Err(serde::de::Error::custom(format!("an expiry is {value}; {NEGATIVE_EXPIRY}")))
         }
-        value => Option::deserialize(value).map_err(serde::de::Error::custom),
+        value => integer("an expiry", &value).map_err(serde::de::Error::custom),
     }
+}
+
+fn database<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u16, D::Error> {
+    let number = integer("database", &Value::deserialize(deserializer)?).map_err(serde::de::Error::custom)?;
+    u16::try_from(number.unwrap_or(0)).map_err(|_| serde::de::Error::custom("database is out of range"))
+}
+
+/// Reads the field `name` as an optional integer. If a column has an empty cell, pandas writes `null` and `1.0`.
+fn integer(name: &str, value: &Value) -> Result<Option<u64>, String> {
+    let whole = || value.as_f64().filter(|number| *number >= 0.0 && number.fract() == 0.0).map(|number| number as u64);
+    let number = match value {
+        Value::Null => return Ok(None),
+        Value::String(text) => text.parse().ok(),
+        _ => value.as_u64().or_else(whole),
+    };
+
+    number.map(Some).ok_or_else(|| format!("{name} is {value}; write a whole number"))
 }
 
 const KINDS: [RdbKind; 6] =
     [RdbKind::String, RdbKind::List, RdbKind::Set, RdbKind::SortedSet, RdbKind::Hash, RdbKind::Stream];
 
 impl Row {
+    /// Sets the value to the text of a CSV cell.
+    pub fn with_text(self, text: &str) -> Row {
+        Row { value: RowValue::Text(text.into()), ..self }
+    }
+
     /// Converts the row into the equivalent RDB records. The error is a message for the user.
     pub fn records(self, now_ms: u64) -> Result<Vec<Record>, String> {
         let kind = match &self.kind {
             Some(name) => KINDS.into_iter().find(|kind| kind.name().eq_ignore_ascii_case(name)),
             None => match &self.value {
-                Value::Array(_) => Some(RdbKind::List),
-                Value::Object(_) => Some(RdbKind::Hash),
+                RowValue::Json(json) if json.get().starts_with('[') => Some(RdbKind::List),
+                RowValue::Json(json) if json.get().starts_with('{') => Some(RdbKind::Hash),
                 _ => Some(RdbKind::String),
             },
         };
@@ -113,7 +166,7 @@ impl Row {
         };
         let expires_at_ms = self.expires_at_ms.or_else(|| ttl_ms.map(|ttl| now_ms.saturating_add(ttl)));
 
-        let elements = elements_of(kind, self.value, self.encoding.as_deref())?;
+        let elements = elements_of(kind, &self.value, self.encoding.as_deref())?;
         if elements.is_empty() {
             return Err(format!("a {} must not be empty", kind.name()));
         }
@@ -135,70 +188,83 @@ fn bytes_of(text: &str, encoding: Option<&str>) -> Result<Vec<u8>, String> {
 }
 
 /// Returns the bytes of a JSON string, or the JSON text of a number or boolean.
-fn text_of(value: &Value, encoding: Option<&str>) -> Result<Vec<u8>, String> {
-    match value {
-        Value::String(text) => bytes_of(text, encoding),
-        Value::Number(_) | Value::Bool(_) => Ok(value.to_string().into_bytes()),
-        Value::Null => Err("missing value".into()),
-        Value::Array(_) | Value::Object(_) => Err("expected a string, found an array or an object".into()),
+fn text_of(json: &RawValue, encoding: Option<&str>) -> Result<Vec<u8>, String> {
+    match json.get().as_bytes() {
+        [b'"', ..] => {
+            let text: String = serde_json::from_str(json.get()).map_err(|_| "a string has an unpaired surrogate")?;
+            bytes_of(&text, encoding)
+        }
+        b"null" => Err("missing value".into()),
+        [b'[' | b'{', ..] => Err("expected a string, found an array or an object".into()),
+        literal => Ok(literal.to_vec()),
     }
 }
 
-fn score_of(value: &Value) -> Result<f64, String> {
-    let score = match value {
-        Value::String(text) => text.trim().parse().ok(),
-        value => value.as_f64(),
+fn score_of(json: &RawValue) -> Result<f64, String> {
+    let score: Option<f64> = json.get().trim_matches('"').trim().parse().ok();
+    score.filter(|score| !score.is_nan()).ok_or_else(|| format!("{json} is not a valid score"))
+}
+
+/// Converts a row's value into elements. In a CSV file, the value of a collection is text that holds JSON.
+fn elements_of(kind: RdbKind, value: &RowValue, encoding: Option<&str>) -> Result<Vec<Element>, String> {
+    let json = match (kind, value) {
+        (RdbKind::String, RowValue::Text(text)) => return Ok(vec![Element::Text(bytes_of(text, encoding)?)]),
+        (_, RowValue::Text(text)) => {
+            serde_json::from_str(text).map_err(|_| "the value must be JSON unless its type is string")?
+        }
+        (_, RowValue::Json(json)) => &**json,
     };
-    score.filter(|score| !score.is_nan()).ok_or_else(|| format!("{value} is not a valid score"))
+
+    let text = |json| text_of(json, encoding);
+    let wanted = |what: &str| format!("the value of a {} must be {what}", kind.name());
+    let array = || serde_json::from_str::<Vec<&RawValue>>(json.get()).map_err(|_| wanted("an array"));
+    let object = || serde_json::from_str::<BTreeMap<String, &RawValue>>(json.get()).map_err(|_| wanted("an object"));
+
+    match kind {
+        RdbKind::String => Ok(vec![Element::Text(text(json)?)]),
+        RdbKind::List => array()?.into_iter().map(|item| Ok(Element::Item(text(item)?))).collect(),
+        RdbKind::Set => array()?.into_iter().map(|member| Ok(Element::Member(text(member)?))).collect(),
+        RdbKind::SortedSet => {
+            let scored = |(member, score): (String, _)| {
+                Ok(Element::Scored { member: bytes_of(&member, encoding)?, score: score_of(score)? })
+            };
+            object()?.into_iter().map(scored).collect()
+        }
+        RdbKind::Hash => {
+            let field = |(field, value): (String, _)| {
+                Ok(Element::Field { field: bytes_of(&field, encoding)?, value: text(value)?, expires_at_ms: None })
+            };
+            object()?.into_iter().map(field).collect()
+        }
+        RdbKind::Stream => stream_elements(&array()?, encoding),
+    }
 }
 
-fn elements_of(kind: RdbKind, value: Value, encoding: Option<&str>) -> Result<Vec<Element>, String> {
-    let text = |value: &Value| text_of(value, encoding);
-    let wanted = |what: &str| format!("the value of a {} must be {what}", kind.name());
-    match (kind, value) {
-        (RdbKind::String, value) => Ok(vec![Element::Text(text(&value)?)]),
-        (RdbKind::List, Value::Array(items)) => items.iter().map(|item| Ok(Element::Item(text(item)?))).collect(),
-        (RdbKind::Set, Value::Array(members)) => {
-            members.iter().map(|member| Ok(Element::Member(text(member)?))).collect()
-        }
-        (RdbKind::SortedSet, Value::Object(scores)) => {
-            let scored = |(member, score): (&String, &Value)| {
-                Ok(Element::Scored { member: bytes_of(member, encoding)?, score: score_of(score)? })
-            };
-            scores.iter().map(scored).collect()
-        }
-        (RdbKind::Hash, Value::Object(fields)) => {
-            let field = |(field, value): (&String, &Value)| {
-                Ok(Element::Field { field: bytes_of(field, encoding)?, value: text(value)?, expires_at_ms: None })
-            };
-            fields.iter().map(field).collect()
-        }
-        (RdbKind::Stream, Value::Array(entries)) => {
-            let mut elements = Vec::new();
-            let mut last_id = Id::default();
-            for entry in &entries {
-                let id = entry.get("id").and_then(Value::as_str).and_then(id_in).filter(|id| *id > last_id);
-                last_id = id.ok_or("stream entries must have increasing IDs, such as 1-1")?;
+fn stream_elements(entries: &[&RawValue], encoding: Option<&str>) -> Result<Vec<Element>, String> {
+    const NO_FIELDS: &str = "a stream entry must have fields: an array of alternating names and values";
 
-                let fields = entry.get("fields").and_then(Value::as_array).filter(|fields| !fields.is_empty());
-                let fields =
-                    fields.ok_or("a stream entry must have fields: an array of alternating names and values")?;
-                let words = fields.iter().map(text).collect::<Result<Vec<_>, String>>()?;
-                let (pairs, []) = words.as_chunks::<2>() else {
-                    return Err("a field of a stream entry has no value".into());
-                };
-                let fields = pairs.iter().map(|[name, value]| (name.clone(), value.clone())).collect();
-                elements.push(Element::Entry { id: last_id, begins: elements.is_empty(), fields });
-            }
+    let mut elements = Vec::new();
+    let mut last_id = Id::default();
+    for entry in entries {
+        let entry: StreamEntry<'_> = serde_json::from_str(entry.get()).map_err(|_| NO_FIELDS)?;
+        let id = entry.id.as_str().and_then(id_in).filter(|id| *id > last_id);
+        last_id = id.ok_or("stream entries must have increasing IDs, such as 1-1")?;
 
-            if !elements.is_empty() {
-                elements.push(Element::State { last_id, counts: None });
-            }
-            Ok(elements)
-        }
-        (RdbKind::List | RdbKind::Set | RdbKind::Stream, _) => Err(wanted("an array")),
-        (RdbKind::SortedSet | RdbKind::Hash, _) => Err(wanted("an object")),
+        let words = entry.fields.iter().map(|word| text_of(word, encoding)).collect::<Result<Vec<_>, String>>()?;
+        let pairs = match words.as_chunks::<2>() {
+            ([], []) => return Err(NO_FIELDS.into()),
+            (pairs, []) => pairs,
+            _ => return Err("a field of a stream entry has no value".into()),
+        };
+
+        let fields = pairs.iter().map(|[name, value]| (name.clone(), value.clone())).collect();
+        elements.push(Element::Entry { id: last_id, begins: elements.is_empty(), fields });
     }
+
+    if !elements.is_empty() {
+        elements.push(Element::State { last_id, counts: None });
+    }
+    Ok(elements)
 }
 
 fn id_in(text: &str) -> Option<Id> {
@@ -253,7 +319,7 @@ impl RowMaker {
                 let whole = Encoded::new(&parts);
                 let encoding = (whole.encoding != "utf8").then(|| whole.encoding.to_owned());
                 let kept = key.is_marked && Class::Data.needs_mark(&parts);
-                return Row { kept, ..self.finished(key, kind, Value::String(whole.text), encoding, lost) };
+                return Row { kept, ..self.finished(key, kind, RowValue::Text(whole.text), encoding, lost) };
             }
             RdbKind::List | RdbKind::Set => {
                 Value::Array(elements.iter().flat_map(texts).map(|item| text(item).into()).collect())
@@ -301,14 +367,15 @@ impl RowMaker {
         };
 
         let encoding = (!is_text).then(|| BASE64.to_owned());
-        self.finished(key, kind, value, encoding, lost)
+        let json = to_raw_value(&value).expect("a JSON value can be serialized");
+        self.finished(key, kind, RowValue::Json(json), encoding, lost)
     }
 
     fn finished(
         &mut self,
         key: KeyRecord,
         kind: RdbKind,
-        value: Value,
+        value: RowValue,
         encoding: Option<String>,
         lost: BTreeMap<&'static str, ()>,
     ) -> Row {
@@ -378,6 +445,16 @@ mod tests {
     }
 
     #[test]
+    fn numbers_keep_their_digits() {
+        for number in ["19.90", "1e3", "-0", "123456789012345678901234567890"] {
+            for (value, stored) in [("N", r#""N""#), ("[N]", r#"["N"]"#), (r#"{"f": N}"#, r#"{"f":"N"}"#)] {
+                let row = again(&format!(r#"{{"key":"a","value": {}}}"#, value.replace('N', number))).unwrap();
+                assert!(row.ends_with(&format!(r#""value":{}}}"#, stored.replace('N', number))), "{row}");
+            }
+        }
+    }
+
+    #[test]
     fn handwritten_rows_parse_or_explain_errors() {
         for (line, row) in [
             (r#"{"key":"a","value":5}"#, r#"{"key":"a","type":"string","value":"5"}"#),
@@ -391,6 +468,11 @@ mod tests {
             ),
             (r#"{"key":"a","value":"b","ttl":-1}"#, r#"{"key":"a","type":"string","value":"b"}"#),
             (r#"{"key":"a","value":"b","ttlMs":-1}"#, r#"{"key":"a","type":"string","value":"b"}"#),
+            (
+                r#"{"key":"a","value":"b","ttlMs":5.0,"database":1.0}"#,
+                r#"{"key":"a","type":"string","value":"b","expiresAtMs":1000005,"database":1}"#,
+            ),
+            (r#"{"key":"a","value":"b","database":null}"#, r#"{"key":"a","type":"string","value":"b"}"#),
             (r#"{"key":"a","value":{"b":true}}"#, r#"{"key":"a","type":"hash","value":{"b":"true"}}"#),
             (r#"{"key":"a","type":"ZSET","value":{"b":"2"}}"#, r#"{"key":"a","type":"zset","value":{"b":2.0}}"#),
         ] {

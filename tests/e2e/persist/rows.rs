@@ -63,6 +63,15 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
     import("exponent.csv", b"key,value,ttl\na,1,6.00E+02\n", 0, &both[..1]);
     let padded = import("padded.csv", b"key,value\na ,1\n", 0, &[("a ", "1")]);
     assert!(padded.contains("a space at the start or end of the name"), "{padded}");
+    for (row, key, value, doubt) in [
+        ("b, 2", "b", " 2", "a space at the start or end of the value"),
+        ("#b,2", "#b", "2", "looks like a comment"),
+        ("Total,1", "Total", "1", "looks like a total"),
+    ] {
+        let output = import("doubt.csv", format!("key,value\na,1\n{row}\n").as_bytes(), 0, &[("a", "1"), (key, value)]);
+        assert!(output.contains(doubt), "{row}: {output}");
+    }
+    import("quoted.csv", b"key,\tvalue\n\"a\" ,\t\"1\" \n", 0, &both[..1]);
     import("aligned.csv", b"key  , value\na    , 1\n", 0, &both[..1]);
     import("titled", b"Keys of March\n\nkey;value\na;1\n", 0, &both[..1]);
     import("blank.csv", b"key,value\n,\na,1\n  \n", 0, &both[..1]);
@@ -85,6 +94,8 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
         ("first.csv", "key,value,ttl\nc,3,N/A\na,1,600\n", "(line 2)"),
         ("windows.csv", "key,value,ttl\r\na,1,\r\n\r\nc,\"x\r\ny\",N/A\r\n", "(line 4)"),
         ("titled.csv", "Keys\r\nkey,value,ttl\r\na,1,\r\nc,3,N/A", "(line 4)"),
+        ("misquoted.csv", "key,value\na,1\nc,\"say \"x\"\"\n", "(line 3)"),
+        ("joined.csv", "key,value\na,1\n\u{feff}key,value\n", "repeats the header row: 1 key (line 3)"),
         ("mac.csv", "key,value,ttl\ra,1,\rc,3,N/A", "(line 3)"),
         ("first.ndjson", "{\"key\":\"c\"}\r{\"key\":\"a\",\"value\":1}\r", "(line 1)"),
     ] {
@@ -104,6 +115,10 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
         ("unmarked.json", &utf16[2..], "UTF-16 without a byte order mark"),
         ("latin1.csv", b"key,value\na,Z\xfcrich\n", "save the table as CSV UTF-8"),
         ("list.json", b"[{\"key\":\"a\",\"value\":1}]", "jq -c '.[]'"),
+        ("pretty.json", b"{\n  \"key\": \"a\"\n}", "jq -c ."),
+        ("python.json", b"{'key': 'a', 'value': 1}", "straight double quotes"),
+        ("pasted.json", "{\"key\": “a”}".as_bytes(), "straight double quotes"),
+        ("keys.xlsx", b"PK\x03\x04", "save it as CSV UTF-8"),
         ("typo.json", b"{\"kee\":\"a\",\"value\":1}", "line 1: unknown field `kee`"),
         ("headless.csv", b"a,1\nb,2\n", "the header row must include the columns"),
         ("twice.csv", b"key,value,Value\na,1,2\n", "more than one value column"),

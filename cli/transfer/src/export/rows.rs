@@ -1,9 +1,8 @@
 //! NDJSON and CSV output for `dcache export`. The export's RDB stream is parsed and converted to one row per key.
 
-use crate::rows::{KEPT_COLUMN, Row, RowMaker};
+use crate::rows::{KEPT_COLUMN, Row, RowMaker, RowValue};
 use dcache_protocol::text::escape_json;
 use dcache_rdb::file::FileReader;
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io;
 
@@ -61,8 +60,8 @@ fn write_record(text: &mut Vec<u8>, fields: &[String]) -> io::Result<()> {
 
 fn fields_of(row: Row) -> [String; 8] {
     let value = match row.value {
-        Value::String(text) => text,
-        other => other.to_string(),
+        RowValue::Text(text) => text,
+        RowValue::Json(json) => json.get().to_owned(),
     };
     [
         row.key,

@@ -354,12 +354,10 @@ impl ImportRequests {
         }
     }
 
-    /// Warns if the name of the current key starts or ends with a space, which is usually a typing error.
-    pub fn check_padding(&mut self) {
-        if let Some(current) = &self.current
-            && (current.key.name.starts_with(b" ") || current.key.name.ends_with(b" "))
-        {
-            self.batch.report.suspect("a space at the start or end of the name", &current.key.name);
+    /// Warns about the current key if there is a `doubt`.
+    pub fn suspect(&mut self, doubt: Option<&str>) {
+        if let Some((current, doubt)) = self.current.as_ref().zip(doubt) {
+            self.batch.report.suspect(doubt, &current.key.name);
         }
     }
 

@@ -47,6 +47,8 @@ const COMPRESSED: [(&[u8], &str); 5] = [
     (b"PK\x03\x04", "unzip -p"),
 ];
 
+const SPREADSHEET_ENDINGS: [&str; 4] = [".xlsx", ".xls", ".ods", ".numbers"];
+
 /// Offset of the `ustar` signature in a tar archive.
 const TAR_MAGIC_AT: usize = 257;
 
@@ -243,6 +245,11 @@ impl ImportSource {
 
     /// Returns the format of the input, which starts with `begin`.
     fn detect(&self, begin: &[u8]) -> Result<FileFormat> {
+        if SPREADSHEET_ENDINGS.iter().any(|ending| self.name.to_ascii_lowercase().ends_with(ending)) {
+            return Err(CliError::usage(format!("cannot import {}", self.name))
+                .why("the file is a spreadsheet")
+                .hint("save it as CSV UTF-8"));
+        }
         if let Some((_, command)) = COMPRESSED.iter().find(|(magic, _)| begin.starts_with(magic)) {
             let file = self.path.as_ref().map_or("FILE".into(), |_| quoted(&self.name));
             return Err(CliError::usage(format!("cannot import {}", self.name))

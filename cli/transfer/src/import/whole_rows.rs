@@ -2,6 +2,7 @@
 //!
 //! The parsers hold a row in memory, and the CSV parser accepts a quote that is never closed. This filter rejects such
 //! a quote and any oversized row before a parser sees them. It buffers long rows on disk until their end is found.
+//! It also reports text after a closing quote, which the parser would join to the field without its quotes.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -14,6 +15,15 @@ const ROW_BYTES_MAX: u64 = 700 << 20;
 
 /// Length above which an incomplete row is buffered in a temporary file.
 const MEMORY_BYTES_MAX: usize = 8 << 20;
+
+/// The facts about a CSV row that its parser does not report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScannedRow {
+    /// The line on which the row starts.
+    pub line: u64,
+    /// Whether text follows the closing quote of a field.
+    pub is_misquoted: bool,
+}
 
 /// A reader that fails with [`io::ErrorKind::InvalidData`] at the first row that does not end properly.
 pub struct WholeRows<R> {
@@ -38,7 +48,7 @@ impl<R: BufRead> WholeRows<R> {
             quote_line: 1,
             length: 0,
             follows_cr: false,
-            row_lines: VecDeque::new(),
+            rows: VecDeque::new(),
             drops_padding: false,
             padding: Vec::new(),
         };
@@ -58,9 +68,9 @@ impl<R: BufRead> WholeRows<R> {
         self
     }
 
-    /// Returns the line on which the next CSV row starts. Call it once for each row, after the row has been read.
-    pub fn take_row_line(&mut self) -> u64 {
-        self.scanner.row_lines.pop_front().unwrap_or(self.scanner.line)
+    /// Describes the next CSV row. Call it once for each row, after the row has been read.
+    pub fn take_row(&mut self) -> ScannedRow {
+        self.scanner.rows.pop_front().unwrap_or(ScannedRow { line: self.scanner.line, is_misquoted: false })
     }
 
     fn fill(&mut self) -> io::Result<()> {
@@ -109,6 +119,8 @@ enum State {
     Quoted,
     /// After a quote inside a quoted field, which either ends the field or is the first of a pair.
     Closed,
+    /// Between the end of a quoted field and the next separator.
+    Trailing,
 }
 
 /// A state machine that finds the ends of rows.
@@ -122,10 +134,10 @@ struct Scanner {
     /// Bytes of the current row so far.
     length: u64,
     follows_cr: bool,
-    /// The first line of each CSV row that has not been parsed yet. An empty line is not a row.
-    row_lines: VecDeque<u64>,
+    /// The CSV rows that have not been parsed yet. An empty line is not a row.
+    rows: VecDeque<ScannedRow>,
     drops_padding: bool,
-    /// The positions of the spaces to drop from the last chunk, in ascending order.
+    /// The positions of the bytes to drop from the last chunk, in ascending order.
     padding: Vec<usize>,
 }
 
@@ -135,13 +147,14 @@ impl Scanner {
         let mut whole = None;
         let is_csv = self.separator.is_some();
         for (index, &byte) in chunk.iter().enumerate() {
-            if self.drops_padding && self.state == State::FieldStart && byte == b' ' {
+            let is_space = matches!(byte, b' ' | b'\t') && Some(byte) != self.separator;
+            if self.drops_padding && self.state == State::FieldStart && is_space {
                 self.padding.push(index);
                 continue;
             }
 
             if is_csv && self.length == 0 && !matches!(byte, b'\n' | b'\r') {
-                self.row_lines.push_back(self.line);
+                self.rows.push_back(ScannedRow { line: self.line, is_misquoted: false });
             }
 
             let follows_cr = std::mem::replace(&mut self.follows_cr, byte == b'\r');
@@ -162,7 +175,16 @@ impl Scanner {
                 }
                 _ if Some(byte) == self.separator => State::FieldStart,
                 // Text follows the quote, so it was meant to open a field of a later row.
-                (State::Closed, _) if self.quote_line < self.line => return (whole, Some(self.unclosed())),
+                (State::Closed | State::Trailing, _) if !is_space && self.quote_line < self.line => {
+                    return (whole, Some(self.unclosed()));
+                }
+                (State::Closed | State::Trailing, _) => {
+                    if let Some(row) = self.rows.back_mut() {
+                        row.is_misquoted |= !is_space;
+                    }
+                    self.padding.push(index);
+                    State::Trailing
+                }
                 _ => State::Unquoted,
             };
         }
@@ -209,12 +231,23 @@ mod tests {
     #[test]
     fn rows_after_an_unclosed_quote_are_withheld() {
         for chunk in [1, 3, 100] {
-            for valid in ["a,\"1\n2\"\r\nb,\"x\"\"y\"", "a,5\" disk\nb,\"x\"y\n", "a,1\rb,\"\""] {
+            for valid in ["a,\"1\n2\"\r\nb,\"x\"\"y\"", "a,5\" disk\n", "a,1\rb,\"\""] {
                 assert_eq!(filter(valid, chunk), (valid.into(), None));
             }
             for broken in ["a,1\nb,\"2\nc,3\n", "a,1\nb,\"2\nc,\"3\"\n"] {
                 assert_eq!(filter(broken, chunk), ("a,1\n".into(), Some("line 2".into())));
             }
+        }
+    }
+
+    #[test]
+    fn text_after_a_closing_quote_is_reported() {
+        for chunk in [1, 3, 100] {
+            let input = BufReader::with_capacity(chunk, &b"\"a\" ,1\nb,\"x\" \"y\nc,3"[..]);
+            let mut rows = WholeRows::new(input, Some(b','));
+
+            assert_eq!(io::read_to_string(&mut rows).expect("valid"), "\"a\",1\nb,\"x\"\nc,3");
+            assert_eq!([(); 3].map(|()| rows.take_row().is_misquoted), [false, true, false]);
         }
     }
 
