@@ -3,12 +3,14 @@
 //! Invalid or ambiguous input is rejected with an error that uses the file's own terms and points at the line with a
 //! caret.
 
-mod dropped;
+mod lookalike;
+mod unquoted;
 
-pub use dropped::check_nothing_dropped;
+pub use unquoted::check_unquoted;
 
 use crate::error::ConfigError;
 use crate::text;
+use lookalike::Lookalike;
 use serde::Deserializer;
 use serde::de::{DeserializeOwned, SeqAccess, Visitor};
 use serde_yaml::Error;
@@ -23,28 +25,15 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum length of an IPv6 address in brackets. It bounds the search for the closing bracket.
 const BRACKETED_IPV6_BYTES_MAX: usize = 47;
 
-/// Invisible and lookalike characters, each with its name and the replacement that the author probably intended.
-const DECEIVING: [(char, &str, &str); 10] = [
-    ('\u{a0}', "a no-break space", "a regular space"),
-    ('\u{2007}', "a figure space", "a regular space"),
-    ('\u{202f}', "a narrow no-break space", "a regular space"),
-    ('\u{3000}', "an ideographic space", "a regular space"),
-    ('\u{200b}', "a zero-width space", "nothing"),
-    ('\u{feff}', "a stray byte-order mark", "nothing"),
-    ('\u{201c}', "a curly quote", "\""),
-    ('\u{201d}', "a curly quote", "\""),
-    ('\u{2019}', "a curly apostrophe", "'"),
-    ('\u{ff1a}', "a full-width colon", "an ASCII colon and a space"),
-];
-
 /// Words that are not fields, each with the field to suggest instead.
-const SYNONYMS: [(&str, &str); 6] = [
+const SYNONYMS: [(&str, &str); 7] = [
     ("copies", "replicas"),
     ("grace", "stale-while-revalidate"),
     ("ahead", "refresh-ahead"),
     ("fills", "fill-guard"),
     ("settle", "source-lag"),
     ("persist-within", "persist-timeout"),
+    ("persistWithin", "persist-timeout"),
 ];
 
 /// Reads and parses a YAML file of at most 1 MiB. Rejects unknown fields and duplicate keys. Errors include an excerpt
@@ -65,7 +54,7 @@ pub fn read_config(source: std::io::Result<impl Read>, file: &str) -> Result<Str
 /// Parses one YAML document. `file` is its name in error messages.
 pub fn parse_yaml<T: DeserializeOwned>(text: &str, file: &str) -> Result<T, ConfigError> {
     let text = plain(text);
-    check_nothing_dropped(&text).map_err(|why| ConfigError::usage(format!("{file}: {why}")))?;
+    check_unquoted(&text).map_err(|why| ConfigError::usage(format!("{file}: {why}")))?;
 
     serde_yaml::from_str(&text).map_err(|error| {
         let printed = error.to_string();
@@ -130,12 +119,11 @@ fn address_length(text: &str) -> Option<usize> {
 fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
     let line_of = |line: u64| text.lines().nth(usize::try_from(line).unwrap_or(usize::MAX).saturating_sub(1));
     let line = error.location().map_or(0, |location| location.line());
-    let field = || {
-        let (name, _) = line_of(line)?.split_once(':')?;
-        let name = name.trim().trim_start_matches("- ").trim_matches(['"', '\'', '{', ' ']);
-        (!name.is_empty()).then(|| format!("`{name}`"))
+    let column = error.location().map_or(0, |location| usize::try_from(location.column()).unwrap_or(usize::MAX));
+    let subject = || match line_of(line).and_then(|line| field_at(line, column)) {
+        Some(name) => format!("`{name}`"),
+        None => "a value".into(),
     };
-    let subject = || field().unwrap_or_else(|| "a value".into());
 
     if let Some(name) = line_of(line).and_then(field_with_final_colon) {
         return (
@@ -165,6 +153,11 @@ fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
             format!("{} is {}, but must be {}", subject(), unexpected, plain_type(expected))
         }
         Error::InvalidScalar { ty, .. } => format!("{} must be {}", subject(), plain_type(ty)),
+        Error::Unexpected { expected, .. }
+            if plain_type(expected) == "a string" && line_of(line).is_some_and(has_item_with_final_colon) =>
+        {
+            "an item ends with a colon, which YAML reads as the start of a mapping; quote the item".into()
+        }
         Error::Unexpected { expected, .. } => format!("{} must be {}", subject(), plain_type(expected)),
         other => {
             // Strip the location, because the excerpt shows it.
@@ -174,9 +167,15 @@ fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
         }
     };
 
-    match deceiving(text) {
-        // A lookalike character usually causes a parse error somewhere else, so report the character first.
-        Some((at, name, meant)) => (format!("line {at} has {name}; replace it with {meant} ({message})"), None),
+    // A lookalike character or a missing space usually causes a parse error somewhere else, so report it first.
+    let lookalike = text.lines().zip(1..).find_map(|(text, line)| Some(Lookalike::in_line(text)?.describe(line)));
+    let cause = lookalike.or_else(|| {
+        let line = (line.saturating_sub(1).max(1)..=line).find(|line| line_of(*line).is_some_and(lacks_space))?;
+        Some(format!("line {line} needs a space after its colon"))
+    });
+
+    match cause {
+        Some(cause) => (format!("{cause} ({message})"), None),
         None => (message, None),
     }
 }
@@ -194,17 +193,31 @@ fn field_with_final_colon(line: &str) -> Option<&str> {
     })
 }
 
-/// Finds the first lookalike character or indenting tab outside comments and quotes. Returns its line number, its name
-/// and its replacement.
-fn deceiving(text: &str) -> Option<(usize, &'static str, &'static str)> {
-    text.lines().enumerate().find_map(|(index, line)| {
-        if line.trim_start_matches(' ').starts_with('\t') {
-            return Some((index + 1, "a tab", "spaces"));
-        }
-        let code = line.split(['#', '"', '\'']).next().unwrap_or_default();
-        let found = code.chars().find_map(|c| DECEIVING.iter().find(|(deceiving, ..)| *deceiving == c))?;
-        Some((index + 1, found.1, found.2))
-    })
+/// Returns the name of the last field that starts at or before `column`. A line of JSON has several.
+fn field_at(line: &str, column: usize) -> Option<&str> {
+    let position = line.char_indices().nth(column).map_or(line.len(), |(position, _)| position);
+    let before = &line[..position];
+    let end = before.rfind(": ").max(before.rfind("\":")).or_else(|| line.find(':'))?;
+
+    let name = line[..end].rsplit([',', '{']).next()?;
+    let name = name.trim().trim_start_matches("- ").trim_matches(['"', '\'', ' ']);
+    (!name.is_empty()).then_some(name)
+}
+
+/// Returns whether an item of a list on `line` ends with a colon, as in `[product:]` or `- product:`.
+fn has_item_with_final_colon(line: &str) -> bool {
+    let code = line.split(" #").next().unwrap_or_default().trim();
+    let items = code.strip_prefix("- ").or_else(|| Some(code.split_once('[')?.1));
+
+    items.is_some_and(|items| items.split([',', ']']).any(|item| item.trim_end().ends_with(':')))
+}
+
+/// Returns whether `line` is a field whose colon has no space after it, as in `default-ttl:30m`.
+fn lacks_space(line: &str) -> bool {
+    let Some((name, value)) = line.trim().split_once(':') else { return false };
+    let is_name = name.starts_with(char::is_alphabetic) && name.chars().all(|c| c.is_alphabetic() || c == '-');
+
+    is_name && !value.is_empty() && !value.starts_with(char::is_whitespace)
 }
 
 /// Returns the line of the earlier occurrence of `key`, which is duplicated on line `again`.
@@ -252,6 +265,7 @@ fn list(names: &[&str]) -> String {
 }
 
 fn nearest(given: &str, known: &[&str]) -> Option<String> {
+    let given = ["-ms", "-bytes", "-percent"].iter().find_map(|unit| given.strip_suffix(unit)).unwrap_or(given);
     if let Some((_, name)) = SYNONYMS.iter().find(|(synonym, name)| *synonym == given && known.contains(name)) {
         return Some((*name).into());
     }
@@ -369,6 +383,37 @@ mod tests {
         assert!(refusal("name:\u{a0}a\nweight: 1\n").message.contains("line 1 has a no-break space"));
         assert!(refusal("name: a\n\tweight: 1\n").message.contains("line 2 has a tab"));
         assert_eq!(read("name: \"a\u{a0}b\"  # a\u{a0}comment\n").expect("allowed inside quotes").name, "a\u{a0}b");
+    }
+
+    #[test]
+    fn pasted_characters_do_not_become_values() {
+        for (value, name) in [("“s”", "curly quote"), ("‘s’", "curly apostrophe"), ("s\u{a0}", "no-break space")]
+        {
+            let message = refusal(&format!("weight: 1\nname: {value}\n")).message;
+            assert!(message.contains(&format!("line 2 has a {name}")), "{message}");
+        }
+
+        assert_eq!(read("name: Ada’s").expect("text").name, "Ada’s");
+    }
+
+    #[test]
+    fn errors_name_the_right_field_of_a_line() {
+        for text in [r#"{"name":"a","weight":"heavy"}"#, "{name: a, weight: heavy}"] {
+            assert_eq!(refusal(text).message, "a.yaml: `weight` must be an integer");
+        }
+    }
+
+    #[test]
+    fn misplaced_colons_are_explained() {
+        for (text, why) in [
+            ("join: [product:]", "an item ends with a colon"),
+            ("join:\n  - product:\n", "an item ends with a colon"),
+            ("name: a\nweight:1\n", "line 2 needs a space"),
+            ("weight:1\nname: a\n", "line 1 needs a space"),
+        ] {
+            let message = refusal(text).message;
+            assert!(message.contains(why), "{text}: {message}");
+        }
     }
 
     #[test]

@@ -286,7 +286,7 @@ pub fn load(path: &Path) -> Result<Plan> {
 }
 
 fn parse(text: &str) -> std::result::Result<Plan, String> {
-    dcache_base::yaml::check_nothing_dropped(text)?;
+    dcache_base::yaml::check_unquoted(text)?;
 
     // Allow only as many YAML nodes as the largest plan needs. Plans do not use aliases.
     let options = serde_yaml::options! { budget: serde_yaml::budget! { max_nodes: 1_000_000, max_events: 2_000_000 } };

@@ -1,15 +1,18 @@
-//! Finds the text of an unquoted value that YAML would drop.
+//! Finds unquoted values that YAML would read differently from their author.
 //!
 //! In `rules: &news ~*`, the first word is an anchor and not part of the value. A word that starts with `!` is a tag.
 //! An anchor is taken to be intended if an alias refers to it, or if it labels a single word that is no ACL rule, as in
 //! `memory: &size 1GiB`.
+//!
+//! YAML also keeps the curly quotes and invisible spaces of pasted text, so `prefix: “s:”` would match no key.
 
+use super::lookalike::Lookalike;
 use serde_yaml::granit_parser::{Event, Parser, ScalarStyle};
 use std::collections::BTreeMap;
 
-/// Fails if an unquoted value has an unused anchor or an unknown tag. The message does not quote the value, which may
-/// be a secret. Syntax errors are left to the deserializer.
-pub fn check_nothing_dropped(text: &str) -> Result<(), String> {
+/// Fails if an unquoted value has an unused anchor, an unknown tag or a lookalike character. The message does not quote
+/// the value, which may be a secret. Syntax errors are left to the deserializer.
+pub fn check_unquoted(text: &str) -> Result<(), String> {
     let mut unused_anchors = BTreeMap::new();
     let mut is_after_rules_key = false;
 
@@ -17,6 +20,12 @@ pub fn check_nothing_dropped(text: &str) -> Result<(), String> {
         let Ok((event, span)) = event else { return Ok(()) };
         let is_rule = is_after_rules_key;
         is_after_rules_key = matches!(&event, Event::Scalar(key, ..) if key == "rules");
+
+        if let Event::Scalar(value, ScalarStyle::Plain, ..) = &event
+            && let Some(lookalike) = Lookalike::in_value(value)
+        {
+            return Err(format!("{}, or quote the value to keep it", lookalike.describe(span.start.line())));
+        }
 
         match event {
             Event::Scalar(_, ScalarStyle::Plain, _, Some(tag)) if !tag.is_yaml_core_schema() => {
