@@ -127,6 +127,18 @@ pub fn format_duration_ms(ms: u64) -> String {
     text
 }
 
+/// Formats a setting's size so that it parses to the same value.
+pub fn format_exact_size(bytes: u64) -> String {
+    let text = format_size(bytes);
+    if parse_size(&text) == Ok(bytes) { text } else { format!("{bytes} B") }
+}
+
+/// Formats a setting's duration so that it parses to the same value.
+pub fn format_exact_duration_ms(ms: u64) -> String {
+    let text = format_duration_ms(ms);
+    if parse_duration_ms(&text) == Ok(ms) { text } else { format!("{ms}ms") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

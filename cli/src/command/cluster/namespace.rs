@@ -13,7 +13,7 @@ use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::control::{ClusterStatus, KeyCounts, NamespaceStatus, PolicyChoice};
 use dcache_protocol::namespace::{Inheritable, NamespaceSpecs, Reads, source_of};
-use dcache_protocol::size::{format_count, format_duration_ms, format_size};
+use dcache_protocol::size::{format_count, format_exact_duration_ms, format_size};
 use dcache_protocol::text::counted_as;
 use dcache_protocol::time::rfc3339;
 use dcache_protocol::{Consistency, EvictionScope, NamespaceSpec, Persist, Placement};
@@ -42,16 +42,19 @@ const COLUMNS: &[Column] = &[
     Column::new("MATCH", "key prefix or database that the namespace matches"),
     Column::new("EVICTION", "eviction policy"),
     Column::new("CONSISTENCY", "consistency level"),
-    Column::new("READS", "read mode, which sets the nodes that serve reads and their freshness guarantee").wide(),
+    Column::new("READS", "nodes that serve reads, and their maximum staleness").wide(),
+    Column::new("STRONG-READ", "mechanism that makes a strong read return the latest value").wide(),
+    Column::new("MIN-IN-SYNC", "number of in-sync nodes that a write needs, including the primary").number().wide(),
+    Column::new("MINORITY-WRITES", "whether a primary without a quorum accepts writes").wide(),
     Column::new("REPLICAS", "number of replicas, or - for the cluster's replica count").number().wide(),
     Column::new("KEYS", "number of keys, excluding replicas; approximate while replicas are syncing").number(),
     Column::new("STORED", "size of keys and values, including replicas").number().wide(),
     Column::new("MEM", "memory used on all nodes, including replicas").number(),
-    Column::new("MAX", "memory limit per node").number(),
-    Column::new("MIN", "memory per node that other namespaces cannot take").number().wide(),
-    Column::new("TTL", "TTL for writes that do not specify one").number(),
+    Column::new("MEMORY-MAX", "memory limit per node").number(),
+    Column::new("MEMORY-MIN", "memory per node that other namespaces cannot take").number().wide(),
+    Column::new("DEFAULT-TTL", "TTL for writes that do not specify one").number(),
     Column::new("MAX-TTL", "maximum TTL").number(),
-    Column::new("JITTER", "maximum random reduction of a TTL").number().wide(),
+    Column::new("TTL-JITTER", "maximum random reduction of a TTL").number().wide(),
     Column::new("STALE-WHILE-REVALIDATE", "time that an expired value is served while one client refreshes it")
         .number()
         .wide(),
@@ -84,20 +87,23 @@ fn cells(namespace: &NamespaceStatus, cluster: &ClusterStatus, keys: u64) -> Vec
         spec.eviction.to_string(),
         spec.consistency.to_string(),
         reads(spec),
+        if spec.consistency == Consistency::Strong { spec.strong_read.to_string() } else { none() },
+        spec.min_in_sync.unwrap_or(1).to_string(),
+        spec.minority_writes.to_string(),
         spec.replicas.map_or_else(none, |replicas| replicas.to_string()),
         format_count(keys as f64),
         format_size(stats.stored_bytes),
         format_size(stats.memory_used_bytes),
         spec.memory_max_bytes.map_or_else(none, a_node),
         spec.memory_min_bytes.map_or_else(none, a_node),
-        spec.default_ttl_ms.map_or_else(none, format_duration_ms),
-        spec.max_ttl_ms.map_or_else(none, format_duration_ms),
+        spec.default_ttl_ms.map_or_else(none, format_exact_duration_ms),
+        spec.max_ttl_ms.map_or_else(none, format_exact_duration_ms),
         spec.ttl_jitter_percent.map_or_else(none, format_percent),
-        spec.grace_ms.map_or_else(none, format_duration_ms),
-        spec.lease().map_or_else(none, format_duration_ms),
-        spec.ahead_ms.map_or_else(none, format_duration_ms),
-        spec.fills_ms.map_or_else(none, format_duration_ms),
-        spec.settle_ms.map_or_else(none, format_duration_ms),
+        spec.grace_ms.map_or_else(none, format_exact_duration_ms),
+        spec.lease().map_or_else(none, format_exact_duration_ms),
+        spec.ahead_ms.map_or_else(none, format_exact_duration_ms),
+        spec.fills_ms.map_or_else(none, format_exact_duration_ms),
+        spec.settle_ms.map_or_else(none, format_exact_duration_ms),
         if spec.tags.is_empty() { none() } else { clean(&spec.tags.join(" ")) },
         effective_persist(spec, cluster).map_or_else(none, |persist| persist.to_string()),
         hit,
@@ -123,11 +129,14 @@ fn a_node(bytes: u64) -> String {
 }
 
 fn reads(spec: &NamespaceSpec) -> String {
-    match (spec.consistency, spec.reads) {
-        (Consistency::Strong, _) => spec.strong_read.to_string(),
-        (Consistency::Eventual, Reads::Primary) => spec.reads.to_string(),
-        (Consistency::Eventual, Reads::Any | Reads::Zone) => {
-            format!("{}, at most {} stale", spec.reads, format_duration_ms(spec.max_staleness().as_millis() as u64))
+    match spec.reads {
+        Reads::Primary => spec.reads.to_string(),
+        Reads::Any | Reads::Zone => {
+            format!(
+                "{}, at most {} stale",
+                spec.reads,
+                format_exact_duration_ms(spec.max_staleness().as_millis() as u64)
+            )
         }
     }
 }

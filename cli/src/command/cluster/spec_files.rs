@@ -357,6 +357,19 @@ mod tests {
     }
 
     #[test]
+    fn edited_namespaces_use_the_flags_names() {
+        let fields = r#"name: s, match: {prefix: "s:"}, memory-max: 1000001, memory-min: 1MiB, default-ttl: 5500ms,
+            max-ttl: 2w, ttl-jitter: 10%, stale-while-revalidate: 5m, lease: 5s, refresh-ahead: 2s, fill-guard: 30s,
+            source-lag: 2s, max-staleness: 500ms, minority-writes: true, min-in-sync: 2, strong-read: confirm"#;
+        let read = |text: &str| parse_yaml::<NamespaceFile>(text, "s").unwrap().declaration(Path::new("s")).unwrap();
+        let declaration = read(&format!("{{{fields}}}"));
+
+        let edited = declaration.to_file_fields().unwrap();
+        assert!(edited.keys().all(|name| fields.contains(&format!("{name}: "))), "{edited:?}");
+        assert_eq!(read(&dcache_app::output::to_yaml(&edited).unwrap()), declaration);
+    }
+
+    #[test]
     fn bare_numbers_are_seconds_except_in_ms_fields() {
         let spec =
             cluster("name: c\nrebuild-after: 60\nnodes: [a]\nnamespaces: [{name: default, defaultTtlMs: 1500}]\n");
@@ -388,6 +401,7 @@ mod tests {
             ("autoRebalance: true", "auto-rebalance"),
             ("namespaces: [{name: default, grace: 5m}]", "stale-while-revalidate"),
             ("namespaces: [{name: default, defaultTtl: 5m}]", "default-ttl"),
+            ("namespaces: [{name: default, fills-ms: 500}]", "fill-guard"),
         ] {
             let error = cluster(&format!("name: c\nnodes: [a]\n{fields}\n")).unwrap_err();
             assert_eq!(error.hints, [format!("did you mean `{replacement}`?")]);

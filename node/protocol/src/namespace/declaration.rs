@@ -6,9 +6,31 @@
 use super::inheritance::{Inheritable, NamespaceSpecs, resolve, source_of};
 use super::{DEFAULT, NamespaceSpec};
 use crate::level::SAFE_DEFAULTS;
+use crate::size::{format_exact_duration_ms, format_exact_size};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
+
+/// A function that formats a number with its unit.
+type WithUnit = fn(u64) -> String;
+
+/// The fields whose name in a file differs from that in JSON. A file uses the names and units of the flags.
+const FILE_FIELDS: [(&str, &str, Option<WithUnit>); 14] = [
+    ("memoryMaxBytes", "memory-max", Some(format_exact_size)),
+    ("memoryMinBytes", "memory-min", Some(format_exact_size)),
+    ("defaultTtlMs", "default-ttl", Some(format_exact_duration_ms)),
+    ("maxTtlMs", "max-ttl", Some(format_exact_duration_ms)),
+    ("ttlJitterPercent", "ttl-jitter", Some(|percent| format!("{percent}%"))),
+    ("graceMs", "stale-while-revalidate", Some(format_exact_duration_ms)),
+    ("leaseMs", "lease", Some(format_exact_duration_ms)),
+    ("aheadMs", "refresh-ahead", Some(format_exact_duration_ms)),
+    ("fillsMs", "fill-guard", Some(format_exact_duration_ms)),
+    ("settleMs", "source-lag", Some(format_exact_duration_ms)),
+    ("maxStalenessMs", "max-staleness", Some(format_exact_duration_ms)),
+    ("minInSync", "min-in-sync", None),
+    ("strongRead", "strong-read", None),
+    ("minorityWrites", "minority-writes", None),
+];
 
 /// The settings that an operator wants a namespace to have.
 #[derive(Clone, Debug, Eq)]
@@ -37,6 +59,18 @@ impl NamespaceDeclaration {
     /// Validates the stated settings. The error is a message for the operator.
     pub fn check(&self) -> Result<(), String> {
         merge(&NamespaceSpecs::new(), std::slice::from_ref(self), &[], SAFE_DEFAULTS)[&self.spec.name].check()
+    }
+
+    /// Returns the stated fields as an operator writes them in a file.
+    pub fn to_file_fields(&self) -> serde_json::Result<Map<String, Value>> {
+        let mut fields = self.to_fields()?;
+
+        for (json_name, name, with_unit) in FILE_FIELDS {
+            let Some(value) = fields.remove(json_name) else { continue };
+            let text = with_unit.zip(value.as_u64()).map(|(with_unit, number)| with_unit(number));
+            fields.insert(name.into(), text.map_or(value, Value::String));
+        }
+        Ok(fields)
     }
 
     /// Returns the stated fields.

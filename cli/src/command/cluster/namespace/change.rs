@@ -72,8 +72,9 @@ pub async fn set(app: &App, control: &Control, args: &NamespaceSet) -> Result<Ex
 /// Opens the namespace in the user's editor, in the format of `namespace set -f`, then applies the changes.
 pub async fn edit(app: &App, control: &Control, name: &str) -> Result<Exit> {
     let before = NamespaceDeclaration::from_spec(&find(control, name).await?.spec);
-    let text = dcache_app::output::to_yaml(&before).map_err(|error| CliError::failed(error.to_string()))?;
-    let text = format!("# Namespace {name}. For the available fields, see dcache help production\n{text}");
+    let fields = before.to_file_fields().map_err(|error| CliError::failed(error.to_string()))?;
+    let text = dcache_app::output::to_yaml(&fields).map_err(|error| CliError::failed(error.to_string()))?;
+    let text = format!("# Namespace {name}. The fields are the flags of dcache namespace set.\n{text}");
     let Some(edited) = crate::edit::edit(&text, app.global.no_input)? else {
         app.out.status("nothing was changed");
         return Ok(Exit::Ok);

@@ -6,7 +6,7 @@ use dcache_app::error::{CliError, Result};
 use dcache_app::flags::value::{INHERIT, OrInherit};
 use dcache_app::output::clean;
 use dcache_protocol::namespace::{DEFAULT, Inheritable, Match, NamespaceDeclaration, Protection};
-use dcache_protocol::size::{format_duration_ms, format_size};
+use dcache_protocol::size::{format_exact_duration_ms, format_exact_size};
 use dcache_protocol::{Eviction, NamespaceSpec};
 use std::fmt::Display;
 
@@ -123,7 +123,7 @@ fn set_inheritable(declaration: &mut NamespaceDeclaration, args: &NamespaceSet) 
     Ok(())
 }
 
-/// Describes each field that differs between `before` and `after`.
+/// Describes each setting that differs between `before` and `after`, under the name of its flag.
 pub fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec<String> {
     let described = |spec: &NamespaceSpec| {
         let maybe = |value: Option<u64>, format: fn(u64) -> String| value.map_or_else(|| "none".into(), format);
@@ -135,26 +135,26 @@ pub fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec
             ("eviction", marked(spec, Inheritable::Eviction, spec.eviction)),
             ("evict", marked(spec, Inheritable::Evict, spec.evict.name())),
             ("compress", spec.compress.name().into()),
-            ("memory maximum", maybe(spec.memory_max_bytes, format_size)),
-            ("memory minimum", maybe(spec.memory_min_bytes, format_size)),
-            ("default TTL", maybe(spec.default_ttl_ms, format_duration_ms)),
-            ("maximum TTL", maybe(spec.max_ttl_ms, format_duration_ms)),
-            ("TTL jitter", maybe(spec.ttl_jitter_percent, format_percent)),
-            ("stale-while-revalidate", maybe(spec.grace_ms, format_duration_ms)),
-            ("lease", maybe(spec.lease_ms, format_duration_ms)),
-            ("refresh-ahead", maybe(spec.ahead_ms, format_duration_ms)),
-            ("fill guard", maybe(spec.fills_ms, format_duration_ms)),
-            ("source lag", maybe(spec.settle_ms, format_duration_ms)),
+            ("memory-max", maybe(spec.memory_max_bytes, format_exact_size)),
+            ("memory-min", maybe(spec.memory_min_bytes, format_exact_size)),
+            ("default-ttl", maybe(spec.default_ttl_ms, format_exact_duration_ms)),
+            ("max-ttl", maybe(spec.max_ttl_ms, format_exact_duration_ms)),
+            ("ttl-jitter", maybe(spec.ttl_jitter_percent, format_percent)),
+            ("stale-while-revalidate", maybe(spec.grace_ms, format_exact_duration_ms)),
+            ("lease", maybe(spec.lease_ms, format_exact_duration_ms)),
+            ("refresh-ahead", maybe(spec.ahead_ms, format_exact_duration_ms)),
+            ("fill-guard", maybe(spec.fills_ms, format_exact_duration_ms)),
+            ("source-lag", maybe(spec.settle_ms, format_exact_duration_ms)),
             ("tags", marked(spec, Inheritable::Tags, tags)),
             ("consistency", marked(spec, Inheritable::Consistency, spec.consistency)),
             ("replicas", spec.replicas.map_or_else(|| "cluster default".into(), |replicas| replicas.to_string())),
-            ("minimum in sync", maybe(spec.min_in_sync.map(u64::from), |least| least.to_string())),
-            ("strong read mode", spec.strong_read.to_string()),
-            ("read mode", spec.reads.to_string()),
-            ("maximum staleness", maybe(spec.max_staleness_ms, format_duration_ms)),
-            ("minority writes", if spec.minority_writes { "yes" } else { "no" }.into()),
+            ("min-in-sync", maybe(spec.min_in_sync.map(u64::from), |least| least.to_string())),
+            ("strong-read", spec.strong_read.to_string()),
+            ("reads", spec.reads.to_string()),
+            ("max-staleness", maybe(spec.max_staleness_ms, format_exact_duration_ms)),
+            ("minority-writes", spec.minority_writes.to_string()),
             ("placement", spec.placement.to_string()),
-            ("persistence", marked(spec, Inheritable::Persist, persist)),
+            ("persist", marked(spec, Inheritable::Persist, persist)),
         ]
     };
 
@@ -213,12 +213,12 @@ mod tests {
         assert_eq!((first.eviction, first.memory_max_bytes), (Eviction::Lfu, Some(1 << 20)));
         let second = changed(Some(&first), "s", &args(&["s", "--memory-max", "none"])).expect("valid");
         assert_eq!(second, NamespaceSpec { memory_max_bytes: None, ..first.clone() });
-        assert_eq!(differences(Some(&first), &second), ["memory maximum 1.00 MiB -> none"]);
+        assert_eq!(differences(Some(&first), &second), ["memory-max 1.00 MiB -> none"]);
         assert!(differences(Some(&first), &first).is_empty());
         let third =
             changed(Some(&first), "s", &args(&["s", "--eviction", "s3-fifo", "--ttl-jitter", "10%"])).expect("valid");
         assert_eq!((third.eviction, third.ttl_jitter_percent), (Eviction::S3Fifo, Some(10)));
-        assert_eq!(differences(Some(&first), &third), ["eviction lfu -> s3-fifo", "TTL jitter none -> 10%"]);
+        assert_eq!(differences(Some(&first), &third), ["eviction lfu -> s3-fifo", "ttl-jitter none -> 10%"]);
         let fourth = args(&["s", "--stale-while-revalidate", "5m", "--lease", "5s", "--refresh-ahead", "2s"]);
         let fourth = changed(Some(&third), "s", &fourth).expect("valid");
         assert_eq!(

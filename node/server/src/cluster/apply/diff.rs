@@ -7,7 +7,6 @@ use dcache_protocol::NamespaceSpec;
 use dcache_protocol::apply::{FieldChange, ObjectAction, ObjectChange, ObjectKind};
 use dcache_protocol::namespace::NamespaceDeclaration;
 use dcache_protocol::settings::Setting;
-use dcache_protocol::size::{format_duration_ms, format_size, parse_duration_ms, parse_size};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,25 +78,10 @@ fn user_fields(account: &Account, known: &[String]) -> Fields {
     ])
 }
 
-/// Formats a namespace's own settings with the field names of its file format. Uses the serialized form, so that no
-/// field is missed.
+/// Formats a namespace's own settings as in its file.
 fn namespace_fields(spec: &NamespaceSpec) -> Fields {
-    let Ok(Value::Object(fields)) = serde_json::to_value(NamespaceDeclaration::from_spec(spec)) else {
-        return Fields::new();
-    };
-    let field = |(name, value): (&String, &Value)| {
-        // Rounding could hide a change, so a larger unit is used only if it is exact.
-        let (name, text) = match (value.as_u64(), name.strip_suffix("Bytes"), name.strip_suffix("Ms")) {
-            (Some(bytes), Some(name), _) if parse_size(&format_size(bytes)) == Ok(bytes) => (name, format_size(bytes)),
-            (Some(bytes), Some(name), _) => (name, format!("{bytes} B")),
-            (Some(ms), _, Some(name)) if parse_duration_ms(&format_duration_ms(ms)) == Ok(ms) => {
-                (name, format_duration_ms(ms))
-            }
-            (Some(ms), _, Some(name)) => (name, format!("{ms}ms")),
-            _ => (name.as_str(), value.as_str().map_or_else(|| value.to_string(), String::from)),
-        };
-        let dashed = |c: char| c.is_ascii_uppercase().then_some('-').into_iter().chain([c.to_ascii_lowercase()]);
-        (name.chars().flat_map(dashed).collect(), text)
-    };
-    fields.iter().filter(|(name, _)| *name != "name").map(field).collect()
+    let fields = NamespaceDeclaration::from_spec(spec).to_file_fields().unwrap_or_default();
+    let text = |value: Value| value.as_str().map_or_else(|| value.to_string(), String::from);
+
+    fields.into_iter().filter(|(name, _)| name != "name").map(|(name, value)| (name, text(value))).collect()
 }
