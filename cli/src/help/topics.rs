@@ -40,13 +40,12 @@ const TROUBLESHOOTING: &str = "troubleshooting";
 const REFERENCES: [&str; 7] = ["commands", "options", "exit-codes", "environment", "formats", "patterns", "glossary"];
 
 /// Subjects that have no page of their own, each with the page that covers it. The listing omits them.
-pub const SECTIONS: [(&str, &str); 23] = [
+pub const SECTIONS: [(&str, &str); 22] = [
     ("acl", "security"),
     ("audit", "security"),
     ("benchmarking", "monitoring"),
     ("cli", "quickstart"),
     ("compression", "namespaces"),
-    ("config", "production"),
     ("dashboard", "monitoring"),
     ("declarative", "namespaces"),
     ("frameworks", "invalidation"),
