@@ -330,7 +330,7 @@ mod tests {
         run(async {
             let dir = tempfile::tempdir().expect("temporary directory");
             snapshots(dir.path(), 4).await;
-            let names = Snapshots::names(&*files(dir.path())).expect("lists");
+            let names = Snapshots::names(&files(dir.path())).expect("lists");
             assert_eq!(names.len(), SNAPSHOTS_KEPT);
             let machine = StateMachine::open(files(dir.path())).expect("opens");
             assert_eq!(machine.applied().map(|id| id.index), Some(4));

@@ -16,7 +16,7 @@
 //! USENIX ATC 2020).
 
 use super::directory::LogDirectory;
-use dcache_base::dir::FileWriter;
+use dcache_base::disk::FileWriter;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 

@@ -15,10 +15,7 @@ use dcache_protocol::control::API_VERSION;
 use dcache_protocol::namespace::is_name;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The control API address to use if no cluster is selected.
@@ -258,7 +255,9 @@ pub fn state_dir() -> Result<PathBuf> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
+    use std::path::Path;
 
     fn profiles(dir: &Path) -> Profiles {
         let context = |endpoint: &str| Context { endpoints: vec![endpoint.into()], ..Context::default() };

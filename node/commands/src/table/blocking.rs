@@ -28,7 +28,7 @@ const fn of(
     docs: Docs,
     dispatch: Dispatch,
 ) -> Command {
-    Command { keys, docs, routing, ..command(name, arity, flags, groups, run) }
+    Command { keys, docs, routing, ..command(name, arity, flags, groups, dispatch) }
 }
 
 const fn list(since: &'static str, complexity: &'static str, summary: &'static str, args: &'static [Arg]) -> Docs {

@@ -49,7 +49,7 @@ const fn read_only(
 ) -> Command {
     Command {
         docs: docs("scripting", "7.0.0", complexity, summary, &[]),
-        ..command(name, arity, FLAGS, Categories::SCRIPTING, run)
+        ..command(name, arity, FLAGS, Categories::SCRIPTING, dispatch)
     }
 }
 

@@ -32,7 +32,7 @@ const fn of(
     docs: Docs,
     dispatch: Dispatch,
 ) -> Command {
-    row(name, arity, flags, Categories::LIST, keys, docs, run)
+    row(name, arity, flags, Categories::LIST, keys, docs, dispatch)
 }
 
 const fn about(since: &'static str, complexity: &'static str, summary: &'static str, args: &'static [Arg]) -> Docs {

@@ -52,7 +52,7 @@ const fn of(
     docs: Docs,
     dispatch: Dispatch,
 ) -> Command {
-    row(name, arity, flags, Categories::SORTED_SET, keys, docs, run)
+    row(name, arity, flags, Categories::SORTED_SET, keys, docs, dispatch)
 }
 
 const fn about(since: &'static str, complexity: &'static str, summary: &'static str, args: &'static [Arg]) -> Docs {

@@ -51,7 +51,7 @@ const fn of(
     docs: Docs,
     dispatch: Dispatch,
 ) -> Command {
-    row(name, arity, flags, Categories::STREAM, keys, docs, run)
+    row(name, arity, flags, Categories::STREAM, keys, docs, dispatch)
 }
 
 const fn about(since: &'static str, complexity: &'static str, summary: &'static str, args: &'static [Arg]) -> Docs {
@@ -67,7 +67,7 @@ const fn sub(
     docs: Docs,
     dispatch: Dispatch,
 ) -> Command {
-    row(name, arity, flags, Categories::STREAM, how, docs, run)
+    row(name, arity, flags, Categories::STREAM, how, docs, dispatch)
 }
 
 const SUB_READ: &[KeySpec] = &[keys(2, 0, 1, &["RO", "access"])];

@@ -13,7 +13,6 @@ use dcache_protocol::resp::value::encode_request;
 use dcache_replication::commit_wait::CommitWait;
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::view::{View, ViewNode};
-use std::time::Duration;
 
 /// State of a request that is in progress on all nodes.
 #[derive(Debug)]

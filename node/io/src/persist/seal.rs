@@ -12,7 +12,7 @@
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, RandomizedNonceKey, UnboundKey};
 use aws_lc_rs::error::Unspecified;
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
-use dcache_base::disk::{Disk, LocalDisk};
+use dcache_base::disk::Disk;
 use dcache_protocol::encoding::{from_hex, to_hex};
 use rand::RngCore;
 use serde::{Deserialize, Serialize};
@@ -214,6 +214,7 @@ pub fn kept_key(dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretKey>, 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dcache_base::disk::LocalDisk;
 
     #[test]
     fn frames_decrypt_only_in_original_order_and_file() {

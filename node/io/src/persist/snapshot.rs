@@ -34,7 +34,7 @@ use dcache_protocol::snapshot::{MANIFEST_FILE, Snapshot, SnapshotFile};
 use dcache_protocol::{NodeId, PartitionId};
 use dcache_replication::saving::Savable;
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;

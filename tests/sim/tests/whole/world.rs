@@ -447,7 +447,7 @@ impl World {
         let volume = self.log_volumes[index].borrow().clone();
         volume.lock().append_torn(&Path::new(DATA_DIR).join("log"), torn);
 
-        let log_dir = LogDirectory::open_on(Mount::attach(&volume), DATA_DIR.as_ref()).unwrap();
+        let log_dir = LogDirectory::open_on(Mount::attach(&volume), DATA_DIR.as_ref()).expect("a disk without faults");
         let process = Process::start(self, index, self.record_of(index), log_dir, self.clocks[index].clone()).await;
         if self.wipes[index].get() > 0 || index >= self.layout.founders {
             process.join();

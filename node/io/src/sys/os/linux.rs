@@ -2,7 +2,6 @@
 
 use super::Ticks;
 use rustix::time::{ClockId, clock_gettime};
-use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::Range;

@@ -46,7 +46,7 @@ impl Node {
         let (inputs, incoming) = mpsc::unbounded_channel();
         let options = LogOptions {
             id: record.id,
-            dir: LogDirectory::open_on(Arc::new(NullDisk::default()), "raft".as_ref()).unwrap(),
+            dir: LogDirectory::open_on(Arc::new(NullDisk::default()), "raft".as_ref()).expect("a disk without faults"),
             transport: Arc::new(SimTransport(rpcs)),
             unix_ms: || CLOCK.now_ms,
             had_write_failure: false,
