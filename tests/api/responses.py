@@ -1,21 +1,24 @@
 """Calls every route of a local four-node cluster, and validates each request and response against the served description.
 
-Fails if a route never succeeds, or if a response has a field that is not described.
+Usage: responses.py BINARY [INIT_FLAG...]. Fails if a route never succeeds, or if a response has a field that is not described.
 """
 
 import os
-import pathlib
 import signal
-import socket
-import time
+import sys
 
 import jsonschema
 import openapi_spec_validator
 import requests
+from dcache_support import Client, LocalCluster, wait_until
 
 BASE = "http://127.0.0.1:7401"
-API = requests.get(f"{BASE}/v1/openapi.json", timeout=30).json()
-ROUTES = {(method, path) for path, methods in API["paths"].items() for method in methods}
+GATEWAY_PORT = 6379
+TIMEOUT_SECONDS = 90
+POLL_INTERVAL_SECONDS = 0.2
+
+# The OpenAPI description, which `main` fetches from the cluster.
+API = {}
 succeeded = set()
 
 
@@ -31,7 +34,7 @@ def call(method, path, body=None, query=None, status=200, headers=None, **names)
     assert set(query or {}) <= {parameter["name"] for parameter in operation.get("parameters", [])}, query
     if body is not None:
         validate(body, operation["requestBody"])
-    response = requests.request(method, BASE + path.format(**names), json=body, params=query, headers=headers, timeout=90)
+    response = requests.request(method, BASE + path.format(**names), json=body, params=query, headers=headers, timeout=TIMEOUT_SECONDS)
     assert response.status_code == status, (method, path, response.status_code, response.text)
     media_type = response.headers["content-type"].split(";")[0]
     value = response.json() if media_type == "application/json" else response.text
@@ -41,11 +44,8 @@ def call(method, path, body=None, query=None, status=200, headers=None, **names)
     return value
 
 
-def wait_until(condition):
-    deadline = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.2)
+def routes():
+    return {(method, path) for path, methods in API["paths"].items() for method in methods}
 
 
 def start(kind, nodes=(), **fields):
@@ -55,18 +55,20 @@ def start(kind, nodes=(), **fields):
 
 
 def finish(operation):
-    wait_until(lambda: call("get", "/v1/operations/{id}", query={"moves": "true"}, id=operation)["state"] == "done")
+    def is_done():
+        return call("get", "/v1/operations/{id}", query={"moves": "true"}, id=operation)["state"] == "done"
+
+    wait_until(is_done, f"operation {operation}", TIMEOUT_SECONDS, interval=POLL_INTERVAL_SECONDS)
 
 
-def kill(name):
-    """Kills a node. The PID namespace contains only this test's processes."""
-    [process] = [path for path in pathlib.Path("/proc").glob("[0-9]*/cmdline") if name in path.read_text().split("\0")]
-    os.kill(int(process.parent.name), signal.SIGKILL)
+def kill(cluster, name):
+    [pid] = [node["pid"] for node in cluster.nodes if node["name"] == name]
+    os.kill(pid, signal.SIGKILL)
 
 
 def read_everything():
     queries = {"/v1/locate": {"key": "s:1"}, "/v1/trace": {"id": 1}}
-    for method, path in sorted(ROUTES):
+    for method, path in sorted(routes()):
         if method == "get" and "{id}" not in path:
             call(method, path, query=queries.get(path), name="default")
 
@@ -89,10 +91,11 @@ def configuration_and_keys():
     # `read_everything` asks for each object named "default".
     call("put", "/v1/sources/{name}", {"identity": {"slot": "d"}, "reason": "the source is new"}, name="default")
     call("get", "/v1/trace", query={"id": 1})
-    with socket.create_connection(("127.0.0.1", 6379)) as client:
-        client.sendall(b"".join(b"SET s:%d x\r\nGET s:1\r\nGET m\r\nINCR s:1\r\n" % n for n in range(1000)))
-        client.sendall(b"AUTH unknown wrong\r\nQUIT\r\n")
-        client.makefile("rb").read()
+    # Hits, misses, errors and a failed login give the routes that report them something to return.
+    with Client(GATEWAY_PORT) as client:
+        for number in range(1000):
+            client.pipeline([("SET", f"s:{number}", "x"), ("GET", "s:1"), ("GET", "m"), ("INCR", "s:1")], check=False)
+        client.call("AUTH", "unknown", "wrong", check=False)
     call("post", "/v1/invalidate", {"keys": ["s:2"]})
     call("post", "/v1/invalidate/change", {"after": {"id": 3}}, {"key": "s:{after.id}"})
 
@@ -128,34 +131,51 @@ def operations():
     call("post", "/v1/cluster/init", {"spec": {"name": "local", "partitions": 16, "failure-timeout-ms": 3000, "nodes": nodes}})
 
 
-def failures():
+def failures(cluster):
+    def has_failed_node():
+        return any(node["state"] == "down" for node in call("get", "/v1/cluster")["nodes"])
+
+    def has_lost_quorum():
+        return not call("get", "/v1/cluster")["quorum"] and not requests.get(f"{BASE}/readyz", timeout=30).ok
+
     call("get", "/v1/events", query={"after": "x"}, status=400)
     call("get", "/v1/users/{name}", name="%ff", status=400)
     call("get", "/v1/cluster", headers={"Origin": "null"}, status=403)
     call("get", "/v1/users/{name}", name="unknown", status=404)
-    kill("n4")
-    wait_until(lambda: any(node["state"] == "down" for node in call("get", "/v1/cluster")["nodes"]))
+
+    kill(cluster, "n4")
+    wait_until(has_failed_node, "n4 to be reported as down", TIMEOUT_SECONDS, interval=POLL_INTERVAL_SECONDS)
     read_everything()
     call("delete", "/v1/nodes/{name}", name="n4")
-    kill("n3")
-    kill("n2")
-    wait_until(lambda: not call("get", "/v1/cluster")["quorum"] and not requests.get(f"{BASE}/readyz", timeout=30).ok)
+
+    kill(cluster, "n3")
+    kill(cluster, "n2")
+    wait_until(has_lost_quorum, "the loss of the quorum", TIMEOUT_SECONDS, interval=POLL_INTERVAL_SECONDS)
     call("get", "/readyz", status=503)
     call("post", "/v1/cluster/recover")
 
 
-def main():
+def load_description():
+    """Fetches and validates the description, and makes its schemas reject the fields that they do not list."""
+    API.update(requests.get(f"{BASE}/v1/openapi.json", timeout=30).json())
     openapi_spec_validator.validate(API)
+
     for schema in API["components"]["schemas"].values():
         if "properties" in schema:
             schema["additionalProperties"] = False
-    configuration_and_keys()
-    access()
-    operations()
-    failures()
-    assert succeeded == ROUTES, f"not called: {ROUTES - succeeded}"
-    print(f"the responses of all {len(ROUTES)} routes match the description")
+
+
+def main(dcache, *flags):
+    with LocalCluster(dcache, 4, *flags) as cluster:
+        load_description()
+        configuration_and_keys()
+        access()
+        operations()
+        failures(cluster)
+
+    assert succeeded == routes(), f"not called: {routes() - succeeded}"
+    print(f"the responses of all {len(succeeded)} routes match the description")
 
 
 if __name__ == "__main__":
-    main()
+    main(*sys.argv[1:])
