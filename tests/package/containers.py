@@ -14,7 +14,8 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
+
+from dcache_support import CommandError, Process
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "cli/package"
@@ -23,20 +24,33 @@ USER = 10001
 IMAGE_ENV = dict(re.findall(r"(DCACHE_\w+)=(\S+)", (PACKAGE / "Containerfile").read_text().rsplit("FROM ", 1)[1]))
 HOSTS_BYTES = 4096
 numbers = itertools.count(2)
+daemons = []
 
 
 def run(*command, stdin=None):
     result = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
     if result.returncode:
-        raise RuntimeError(f"{command}: {result.stdout}{result.stderr}")
+        raise CommandError(f"{command}: {result.stdout}{result.stderr}")
     return result.stdout
 
 
-def wait_until(what, condition, seconds=300):
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.2)
+class Daemon(Process):
+    """A process in the scratch directory. If this program fails, the process's log is kept there as `NAME.log`."""
+
+    def __init__(self, name, command):
+        super().__init__(command, directory=pathlib.Path.home())
+        self.name = name
+        daemons.append(self)
+
+    def send_signal(self, number):
+        """Signals the whole process group, because `unshare` does not forward signals."""
+        os.killpg(self.pid, number)
+
+
+def save_logs():
+    for daemon in daemons:
+        with open(f"{daemon.name}.log", "a") as file:
+            file.write(daemon.log())
 
 
 def isolate(binary=None):
@@ -46,12 +60,20 @@ def isolate(binary=None):
             packages = ["kubernetes-helm=4", "kubernetes-server=1.34", "kubernetes-client", "etcd", "docker-compose"]
             run("micromamba", "create", "-y", "-p", TOOLS, "-c", "conda-forge", *packages)
         scratch = tempfile.mkdtemp()
-        env = {"PATH": f"{TOOLS}/bin:{os.environ['PATH']}", "HOME": scratch}
+        env = {"PATH": f"{TOOLS}/bin:{os.environ['PATH']}", "HOME": scratch, "TMPDIR": scratch}
         command = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", sys.executable, "-u", *sys.argv]
         if subprocess.run(command, env=env, check=False).returncode:
             sys.exit(f"the logs are in {scratch}")
         shutil.rmtree(scratch)
         sys.exit()
+
+    def report_failure(*error):
+        sys.__excepthook__(*error)
+        save_logs()
+
+    # `atexit` would be too late, because each `Process` deletes its log then.
+    sys.excepthook = report_failure
+
     if binary:
         atexit.register(os.remove, shutil.copy(binary, pathlib.Path.home() / "dcache"))
     os.chdir(pathlib.Path.home())
@@ -81,8 +103,8 @@ class Container:
         number = next(numbers)
         self.name, self.address = name, f"10.9.{number // 256}.{number % 256}"
         self.env = {"PATH": "/opt:/usr/bin:/usr/sbin", "HOME": "/var/lib/dcache", **IMAGE_ENV, **env}
-        self.network = subprocess.Popen(["unshare", "--net", "sh", "-c", "echo; exec sleep inf"], stdout=subprocess.PIPE)
-        self.network.stdout.readline()
+        self.network = Process(["unshare", "--net", "sh", "-c", "echo created; exec sleep inf"])
+        self.network.wait_for_log("created")
         self.enter = ["nsenter", "--net", "--target", str(self.network.pid)]
         run("sh", "-ec", f"ip link add v{number} type veth peer name eth0 netns {self.network.pid}; ip link set v{number} master br0 up")
         run(*self.enter, "sh", "-ec", f"ip link set lo up; ip addr add {self.address}/16 dev eth0; ip link set eth0 up")
@@ -105,13 +127,10 @@ class Container:
         return [*self.enter, "unshare", "--pid", "--fork", "--mount-proc", "sh", "-ec", script, "-", "/usr/bin/env", "-i", *env, *words]
 
     def start(self, words):
-        """Starts a command in its own process group. Signal the group, because `unshare` does not forward signals."""
-        with open(f"{self.name}.log", "ab") as log:
-            return subprocess.Popen(self.command(words), stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+        return Daemon(self.name, self.command(words))
 
     def exec(self, *words):
         return run(*self.command(words), stdin="")
 
     def remove(self):
-        self.network.kill()
-        self.network.wait()
+        self.network.close()

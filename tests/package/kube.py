@@ -4,7 +4,6 @@ Services are not proxied, and network policies and liveness probes have no effec
 """
 
 import base64
-import contextlib
 import json
 import os
 import pathlib
@@ -17,11 +16,13 @@ import time
 import traceback
 import urllib.request
 
-from containers import PACKAGE, USER, Container, publish, run, volume, wait_until
+from containers import PACKAGE, USER, Container, Daemon, publish, run, save_logs, volume
+from dcache_support import Certificate, wait_until
 
 SERVER = "https://127.0.0.1:6443"
 TOKEN = "test"
 CHART = PACKAGE / "chart"
+WAIT_TIMEOUT_SECONDS = 300
 
 
 def api(path, method="GET", body=None):
@@ -29,36 +30,37 @@ def api(path, method="GET", body=None):
     content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
     headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": content_type}
     request = urllib.request.Request(url, body and json.dumps(body).encode(), headers, method=method)
-    with urllib.request.urlopen(request, context=ssl.create_default_context(cafile="api.crt"), timeout=60) as response:
+    with urllib.request.urlopen(request, context=ssl.create_default_context(cafile="api/ca.crt"), timeout=60) as response:
         return json.load(response)
 
 
-def certificate(name, alternative_names):
-    run("openssl", "req", "-x509", "-nodes", "-newkey", "rsa:2048", "-subj", f"/CN={name}", "-keyout", f"{name}.key", "-out", f"{name}.crt",
-        "-addext", "basicConstraints=CA:FALSE", "-addext", f"subjectAltName={alternative_names}")
-
-
-def daemon(*command):
-    with open(f"{command[0]}.log", "w") as log:
-        subprocess.Popen(command, stdout=log, stderr=log)
+def start_daemon(*command):
+    return Daemon(command[0], command)
 
 
 def start_api_server():
-    def is_up():
-        with contextlib.suppress(OSError):
-            return api("services/kubernetes")
-
-    certificate("api", "IP:127.0.0.1")
+    directory = pathlib.Path("api")
+    directory.mkdir()
+    # The key also signs service account tokens, and the API server cannot read an EC key in PKCS #8 for that.
+    certificate = Certificate.create(directory, key_type="rsa:2048")
     pathlib.Path("tokens").write_text(f"{TOKEN},test,test,system:masters\n")
-    daemon("etcd", "--unsafe-no-fsync")
-    daemon("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--advertise-address=10.9.0.1", "--token-auth-file=tokens",
-           "--tls-cert-file=api.crt", "--tls-private-key-file=api.key", "--service-account-issuer=test",
-           "--service-account-key-file=api.key", "--service-account-signing-key-file=api.key",
-           "--service-cluster-ip-range=10.8.0.0/16", "--feature-gates=PodTopologyLabelsAdmission=true")
-    for words in [f"set-cluster test --server={SERVER} --certificate-authority=api.crt", f"set-credentials test --token={TOKEN}",
+
+    start_daemon("etcd", "--unsafe-no-fsync")
+    server = start_daemon(
+        "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--advertise-address=10.9.0.1", "--token-auth-file=tokens",
+        f"--tls-cert-file={certificate.path}", f"--tls-private-key-file={certificate.key}", "--service-account-issuer=test",
+        f"--service-account-key-file={certificate.key}", f"--service-account-signing-key-file={certificate.key}",
+        "--service-cluster-ip-range=10.8.0.0/16", "--feature-gates=PodTopologyLabelsAdmission=true",
+    )
+    for words in [f"set-cluster test --server={SERVER} --certificate-authority={certificate.ca}", f"set-credentials test --token={TOKEN}",
                   "set-context test --cluster=test --user=test", "use-context test"]:
         run("kubectl", "config", *words.split())
-    wait_until("the API server", is_up)
+
+    def is_up():
+        server.check_running()
+        return api("services/kubernetes")
+
+    wait_until(is_up, "the API server", WAIT_TIMEOUT_SECONDS, ignoring=(OSError,), interval=0.2)
     run("kubectl", "label", "namespace", "default", *(f"pod-security.kubernetes.io/{mode}=restricted" for mode in ["enforce", "warn"]))
 
 
@@ -66,12 +68,13 @@ def start_cluster():
     """Returns the list of all pods that have been started, which grows in the background."""
     def abort(failure):
         traceback.print_exception(failure.exc_value)
+        save_logs()
         os._exit(1)
 
     threading.excepthook = abort
     start_api_server()
-    daemon("kube-controller-manager", "--kubeconfig=.kube/config", "--leader-elect=false", "--secure-port=0",
-           "--controllers=statefulset,job,serviceaccount,garbagecollector,disruption")
+    start_daemon("kube-controller-manager", "--kubeconfig=.kube/config", "--leader-elect=false", "--secure-port=0",
+                 "--controllers=statefulset,job,serviceaccount,garbagecollector,disruption")
     for zone in "abc":
         api("/api/v1/nodes", "POST", {"metadata": {"name": zone, "labels": {"topology.kubernetes.io/zone": zone}}})
     pods = []
@@ -148,20 +151,20 @@ class Pod(threading.Thread):
         process = self.container.start(self.words)
         self.report("Running", False)
         while not self.deleted.wait(0.5):
-            if process.poll() is None:
+            if process.is_running():
                 if self.probe() != self.is_ready:
                     self.report("Running", not self.is_ready)
             elif self.spec["restartPolicy"] == "Always":
-                print(f"{self.name} exited with {process.returncode} and is restarted")
-                process = self.container.start(self.words)
+                print(f"{self.name} exited with {process.wait()} and is restarted")
+                process.start()
             else:
                 break
         self.is_ready = False
-        if process.poll() is None:
+        if process.is_running():
             self.stop(process)
         self.host_names = None
         self.container.remove()
-        self.report("Failed" if process.returncode else "Succeeded", False)
+        self.report("Failed" if process.wait() else "Succeeded", False)
         # The API server deletes a finished pod at once, unless its grace period has already begun.
         if self.deleted.is_set():
             self.update("", "DELETE", {"gracePeriodSeconds": 0, "preconditions": {"uid": self.uid}})
@@ -170,11 +173,10 @@ class Pod(threading.Thread):
         deadline = time.monotonic() + self.spec["terminationGracePeriodSeconds"]
         if "lifecycle" in self.definition:
             self.container.exec(*self.definition["lifecycle"]["preStop"]["exec"]["command"])
-        os.killpg(process.pid, signal.SIGTERM)
         try:
-            process.wait(deadline - time.monotonic())
+            process.stop(signal.SIGTERM, deadline - time.monotonic())
         except subprocess.TimeoutExpired:
-            os.killpg(process.pid, signal.SIGKILL)
+            process.kill()
         self.was_killed = process.wait() != 0
 
     def probe(self):
