@@ -8,7 +8,14 @@ from pathlib import Path
 
 import pytest
 from dcache_support import LocalCluster, free_port
-from servers import PASSWORD, Cache, Postgres
+from servers import (
+    FAST_SHUTDOWN,
+    PASSWORD,
+    USER,
+    Cache,
+    Postgres,
+    create_data_directory,
+)
 
 SCHEMA = f"""
 CREATE ROLE dcache LOGIN REPLICATION PASSWORD '{PASSWORD}';
@@ -27,7 +34,7 @@ def pytest_generate_tests(metafunc):
 def scratch(postgres_version):
     # PostgreSQL runs as `nobody`, who may have no access to the checkout or to pytest's directories.
     with tempfile.TemporaryDirectory() as directory:
-        shutil.chown(directory, "nobody")
+        shutil.chown(directory, USER)
         yield Path(directory)
 
 
@@ -46,19 +53,19 @@ def tools(postgres_version, scratch, install):
 @pytest.fixture(scope="session")
 def template(tools, scratch):
     """The data directory of a stopped server with the schema."""
-    server = Postgres(tools, scratch / "template", free_port())
-    server.initialize()
-    try:
-        server.start().sql(SCHEMA)
-    finally:
-        server.stop("fast")
+    create_data_directory(tools, scratch / "template")
+
+    with Postgres(tools, scratch / "template", free_port()) as server:
+        server.sql(SCHEMA)
+        server.stop(FAST_SHUTDOWN)
 
     return server.directory
 
 
 def running(server):
-    yield server.start()
-    server.stop()
+    with server:
+        yield server
+
     shutil.rmtree(server.directory)
 
 

@@ -2,11 +2,12 @@
 
 import json
 import shutil
+import signal
 import subprocess
 
 import psycopg
 import redis
-from dcache_support import Process, wait_until
+from dcache_support import Process, Server, wait_until
 
 PASSWORD = "s3cr3t pass:@/wörd"
 SETTINGS = """
@@ -24,39 +25,43 @@ host replication postgres 127.0.0.1/32 trust
 host all all 127.0.0.1/32 scram-sha-256
 """
 
+# PostgreSQL refuses to run as root.
+USER = "nobody"
 
-class Postgres:
-    """A server that the programs in `tools` run as the user `nobody`."""
+FAST_SHUTDOWN = signal.SIGINT
+IMMEDIATE_SHUTDOWN = signal.SIGQUIT
+
+
+class Postgres(Server):
+    """A server on an existing data directory. `tools` is the directory of PostgreSQL's programs."""
 
     def __init__(self, tools, directory, port):
         self.tools = tools
-        self.directory = directory
-        self.port = port
         self.url = f"postgres://dcache@127.0.0.1:{port}/postgres"
         self.admin = None
+        super().__init__([tools / "postgres", "-D", directory, "-p", port, "-k", directory], port, directory=directory, user=USER)
 
-    def run_tool(self, name, *arguments):
-        command = [self.tools / name, *map(str, arguments)]
-        result = subprocess.run(command, user="nobody", cwd="/", capture_output=True, text=True, check=False)
-        assert result.returncode == 0, result.stdout + result.stderr
+    def is_ready(self):
+        try:
+            self.admin = self.connect()
+        except psycopg.OperationalError:
+            return False
 
-    def initialize(self):
-        self.run_tool("initdb", "--no-sync", "--username=postgres", "--encoding=UTF8", "--locale=C", self.directory)
-        with (self.directory / "postgresql.conf").open("a") as file:
-            file.write(SETTINGS)
-        (self.directory / "pg_hba.conf").write_text(ACCESS)
+        return True
 
-    def start(self):
-        options = f"-p {self.port} -k {self.directory}"
-        self.run_tool("pg_ctl", "start", "-D", self.directory, "-l", self.directory / "log", "-o", options)
-        self.admin = self.connect()
-        return self
-
-    def stop(self, mode="immediate"):
+    def stop(self, number=IMMEDIATE_SHUTDOWN):
         if self.admin:
             self.admin.close()
-            self.admin = None
-            self.run_tool("pg_ctl", "stop", "-D", self.directory, "-m", mode)
+
+        return super().stop(number)
+
+    def close(self):
+        # Each backend has its own process group, so killing the server's group would leave them running.
+        try:
+            if self.is_running():
+                self.stop()
+        finally:
+            super().close()
 
     def connect(self):
         return psycopg.connect(f"postgres://postgres@127.0.0.1:{self.port}/postgres", autocommit=True)
@@ -72,17 +77,16 @@ class Postgres:
             self.sql(f"ALTER SYSTEM SET {name} = '{value}'")
 
         if restarts:
-            self.stop("fast")
-            self.start()
+            self.restart(FAST_SHUTDOWN)
         else:
             loaded_at = self.sql("SELECT pg_conf_load_time()")
             self.sql("SELECT pg_reload_conf()")
             wait_until(lambda: self.sql("SELECT pg_conf_load_time()") != loaded_at, "the settings to be loaded")
 
     def clone(self, directory, port):
-        """Returns a standby that has not been started."""
+        """Starts a standby of this server."""
         source = f"host=127.0.0.1 port={self.port} user=postgres application_name=standby"
-        self.run_tool("pg_basebackup", "-d", source, "-D", directory, "--write-recovery-conf", "--checkpoint=fast", "--no-sync")
+        run_tool(self.tools / "pg_basebackup", "-d", source, "-D", directory, "--write-recovery-conf", "--checkpoint=fast", "--no-sync")
         return Postgres(self.tools, directory, port)
 
     def version(self):
@@ -92,7 +96,7 @@ class Postgres:
         path = self.directory / name
         path.write_text(text)
         path.chmod(0o600)
-        shutil.chown(path, "nobody")
+        shutil.chown(path, USER)
 
 
 class Cache:
@@ -173,6 +177,19 @@ class Cache:
 
     def await_gone(self, *keys):
         wait_until(lambda: self.redis.exists(*keys) == 0, f"{keys} to be invalidated")
+
+
+def create_data_directory(tools, directory):
+    run_tool(tools / "initdb", "--no-sync", "--username=postgres", "--encoding=UTF8", "--locale=C", directory)
+
+    with (directory / "postgresql.conf").open("a") as file:
+        file.write(SETTINGS)
+    (directory / "pg_hba.conf").write_text(ACCESS)
+
+
+def run_tool(*command):
+    result = subprocess.run(command, user=USER, cwd="/", capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 def await_report(follower, *states):

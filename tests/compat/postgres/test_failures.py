@@ -6,7 +6,7 @@ import urllib.request
 
 import pytest
 from dcache_support import peak_resident_bytes, wait_until
-from servers import await_report
+from servers import FAST_SHUTDOWN, await_report
 
 BULK_ROWS = 100 * int(os.environ.get("DCACHE_RACES", "1000"))
 
@@ -70,10 +70,11 @@ def test_database_restart_needs_no_reset(cache, primary):
     cache.follow()
     cache.fill("product:1", "product:2")
 
-    primary.stop("fast")
+    primary.stop(FAST_SHUTDOWN)
     assert "PostgreSQL" in cache.await_state("failing")["problem"]
 
-    primary.start().sql("UPDATE product SET price = 1 WHERE id = 1")
+    primary.start()
+    primary.sql("UPDATE product SET price = 1 WHERE id = 1")
     cache.await_gone("product:1")
     assert cache.redis.get("product:2") == "old"
 

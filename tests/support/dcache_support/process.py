@@ -24,13 +24,20 @@ class Process:
     """A command that runs in `directory`, or in a temporary one, which is also its home directory.
 
     `variables` are added to its environment. Its standard output and error go to one log, which lasts across restarts.
+    Running it as another `user` needs root.
     """
 
     def __init__(
-        self, command: Iterable[object], *, directory: Path | None = None, variables: Mapping[str, str] | None = None
+        self,
+        command: Iterable[object],
+        *,
+        directory: Path | None = None,
+        variables: Mapping[str, str] | None = None,
+        user: str | None = None,
     ) -> None:
         self.command = [str(word) for word in command]
         self.name = Path(self.command[0]).name
+        self.user = user
         if os.sep in self.command[0]:
             self.command[0] = os.path.abspath(self.command[0])
 
@@ -75,6 +82,7 @@ class Process:
                 self.command,
                 cwd=self.directory,
                 env=self.environment,
+                user=self.user,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

@@ -33,6 +33,7 @@ class Server(Process):
         *,
         directory: Path | None = None,
         variables: Mapping[str, str] | None = None,
+        user: str | None = None,
         certificate: Certificate | None = None,
         waits: bool = True,
     ) -> None:
@@ -41,7 +42,7 @@ class Server(Process):
         self.certificate = certificate
         self.tls = certificate.client_context() if certificate else None
         self.waits = waits
-        super().__init__(command, directory=directory, variables=variables)
+        super().__init__(command, directory=directory, variables=variables, user=user)
 
     def start(self) -> None:
         super().start()
