@@ -17,13 +17,15 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "support"))
+from dcache_support import Cluster, Node
 
 REDIS_FILES = (
     "bitfield bitops dump expire functions geo hyperloglog info-command introspection introspection-2 keyspace latency-monitor multi "
@@ -64,36 +66,17 @@ class Result:
 @contextmanager
 def cluster(args: argparse.Namespace) -> Iterator[dict[str, str]]:
     """The addresses of the first of some fresh nodes."""
-    with ExitStack() as stack:
-        home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        environment = {"HOME": str(home), "DCACHE_FORCE_COMPRESSION": os.environ.get("DCACHE_FORCE_COMPRESSION", "0")}
-        doors = [word for door in ("gateway", "listen", "control", "peers", "memcached") for word in (f"--{door}", "127.0.0.1:0")]
-        nodes = []
-        for number in range(args.nodes):
-            log = home / f"{number}.log"
-            words = ["node", "start", "--name", f"n{number}", "--memory", "512MiB", "--debug-commands", "--log-format", "text"]
-            node = subprocess.Popen(
-                [args.dcache, *words, *doors, "--data-dir", home / str(number)], env=environment, stderr=stack.enter_context(log.open("w"))
-            )
-            stack.callback(node.wait)
-            stack.callback(node.kill)
-            deadline = time.monotonic() + 30
-            while "node ready" not in log.read_text():
-                if time.monotonic() > deadline:
-                    raise TimeoutError(log.read_text())
-                time.sleep(0.02)
-            nodes.append(dict(re.findall(r"(\w+) +(?:http://)?(127\.0\.0\.1:\d+)", log.read_text())))
-
-        def operate(*words: str) -> None:
-            command = [args.dcache, "--endpoint", nodes[0]["control"], *words, "--yes"]
-            subprocess.run(command, env=environment, check=True, capture_output=True)
-
-        if args.nodes > 1:
-            (home / "cluster.yaml").write_text("name: suite\nnodes:\n" + "".join(f"  - peers: {node['peers']}\n" for node in nodes))
-            operate("cluster", "init", "-f", str(home / "cluster.yaml"))
+    variables = {"DCACHE_FORCE_COMPRESSION": os.environ.get("DCACHE_FORCE_COMPRESSION", "0")}
+    settings = {"memory": "512MiB", "variables": variables, "listeners": ["memcached"]}
+    if args.nodes > 1:
+        servers = Cluster(args.dcache, args.nodes, flags=["--debug-commands"], **settings)
+        first = servers.nodes[0]
+    else:
+        servers = first = Node(args.dcache, "--debug-commands", **settings)
+    with servers:
         if args.pinned:
-            operate("namespace", "set", "suite", "--database", "9", "--placement", "pinned")
-        yield nodes[0]
+            first.cli.run("namespace", "set", "suite", "--database", "9", "--placement", "pinned", "--yes")
+        yield first.addresses
 
 
 def output_of(command: list[str], source: Path, environment: dict[str, str]) -> str:

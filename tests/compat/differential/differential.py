@@ -419,7 +419,7 @@ def compare(options, version):
         redis.send(batch)
         dcache.send(batch)
         for command in batch:
-            one, other = redis.value(), dcache.value()
+            one, other = redis.read(), dcache.read()
             done += 1
             words = [word.decode("latin1") for word in command]
             history.append(words)

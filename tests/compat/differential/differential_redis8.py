@@ -115,7 +115,7 @@ def run(address, version, batches):
     for batch in batches:
         server.send([[str(word).encode() for word in request] for request in batch])
         for request in batch:
-            reply = server.value()
+            reply = server.read()
             results.append((batch, without_idle_times(reply) if request[0] == "xreadgroup" else reply))
     # Events are ordered only for each key, so each key gets a final one.
     keys = [f"{sides.PREFIX}{kind}{number}" for kind in "sx" for number in range(5)]
@@ -123,7 +123,7 @@ def run(address, version, batches):
         server.call("del", key)
         server.call("append", key, "end")
     while sum(names[-1] == b"append" for names in events.values()) < len(keys):
-        _, _, (_, channel), (_, name) = subscriber.value()[1]
+        _, _, (_, channel), (_, name) = subscriber.read()[1]
         events[channel].append(name)
     subscriber.socket.close()
     server.call("config", "set", "notify-keyspace-events", "", "stream-node-max-entries", 100)

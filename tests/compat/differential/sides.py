@@ -3,10 +3,11 @@ Not here: what is asked, and what counts as alike."""
 import argparse
 import contextlib
 import os
-import socket
-import subprocess
-import tempfile
-import time
+import sys
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "support"))
+from dcache_support import Client, Redis, encode
 
 # The start of every key. Without a hash tag, the keys spread over the nodes.
 PREFIX: str = os.environ.get("KEY_PREFIX", "{t}")
@@ -27,76 +28,30 @@ def redis_server(address):
     if address:
         yield address
         return
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
-    with tempfile.TemporaryDirectory() as home:
-        words = ["--port", str(port), "--save", "", "--dir", home, "--hash-max-listpack-entries", "128"]
-        process = subprocess.Popen(["redis-server", *words], stdout=subprocess.DEVNULL)
-        try:
-            until = time.monotonic() + 10
-            while True:
-                try:
-                    socket.create_connection(("127.0.0.1", port)).close()
-                    break
-                except OSError:
-                    if time.monotonic() > until:
-                        raise
-                    time.sleep(0.05)
-            yield f"127.0.0.1:{port}"
-        finally:
-            process.terminate()
-            process.wait()
+    with Redis("--hash-max-listpack-entries", 128) as server:
+        yield server.address
 
 
-class Server:
-    def __init__(self, address):
-        host, port = address.rsplit(":", 1)
-        self.socket = socket.create_connection((host, int(port)))
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.buffer = b""
+class Server(Client):
+    """A client whose replies keep their RESP types, which the comparisons need."""
 
     def send(self, commands):
-        out = bytearray()
-        for command in commands:
-            out += b"*%d\r\n" % len(command)
-            for word in command:
-                out += b"$%d\r\n%s\r\n" % (len(word), word)
-        self.socket.sendall(out)
+        self.socket.sendall(encode(commands))
 
-    def more(self):
-        data = self.socket.recv(1 << 16)
-        if not data:
-            raise EOFError("the server closed the connection")
-        self.buffer += data
-
-    def line(self):
-        while True:
-            end = self.buffer.find(b"\r\n")
-            if end >= 0:
-                line, self.buffer = self.buffer[:end], self.buffer[end + 2:]
-                return line
-            self.more()
-
-    def value(self):
+    def read(self):
         """A reply as a tree: (kind, value)."""
-        line = self.line()
-        kind, rest = line[:1], line[1:]
+        line = self.reader.readline()
+        if not line.endswith(b"\r\n"):
+            raise ConnectionError("the server closed the connection")
+        kind, rest = line[:1], line[1:-2]
         if kind in b"+-:_,#(":
             return (kind, rest)
         if kind in b"$=":
             length = int(rest)
             if length < 0:
                 return (b"_", b"2$")
-            while len(self.buffer) < length + 2:
-                self.more()
-            text, self.buffer = self.buffer[:length], self.buffer[length + 2:]
-            return (kind, text)
+            return (kind, self._read_bulk(length))
         count = int(rest)
         if count < 0:
             return (b"_", b"2*")
-        return (kind, [self.value() for _ in range(count * (2 if kind == b"%" else 1))])
-
-    def call(self, *command):
-        self.send([[word if isinstance(word, bytes) else str(word).encode() for word in command]])
-        return self.value()
+        return (kind, [self.read() for _ in range(count * (2 if kind == b"%" else 1))])

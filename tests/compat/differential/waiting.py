@@ -65,12 +65,14 @@ class Side:
         client = self.clients[index]
         client.socket.settimeout(0.0)
         try:
-            client.more()
-        except (BlockingIOError, socket.timeout):
-            pass
+            # `peek` returns nothing both without a reply and on a closed connection. `recv` tells them apart.
+            if not (client.reader.peek(1) or client.socket.recv(1, socket.MSG_PEEK)):
+                raise ConnectionError("the server closed the connection")
+            return True
+        except BlockingIOError:
+            return False
         finally:
             client.socket.settimeout(DEADLINE)
-        return bool(client.buffer)
 
 
 class Writer:
@@ -151,7 +153,7 @@ def play(options, version):
         now = None
         for place, side in enumerate(sides):
             if len(commands) > 1:
-                replies[place].append((index, [side.clients[index].value() for _ in commands]))
+                replies[place].append((index, [side.clients[index].read() for _ in commands]))
             is_short = len(commands) == 1 and commands[0][-1] == "0.03"
             if len(commands) == 1:
                 settled = side.settled(index, now)
@@ -166,7 +168,7 @@ def play(options, version):
             for other in sorted((waiting | {index}) - now):
                 if other == index and len(commands) > 1:
                     continue
-                replies[place].append((other, side.clients[other].value()))
+                replies[place].append((other, side.clients[other].read()))
         if replies[0] != replies[1]:
             return differ(options, version, step, history, f"\n   redis {replies[0]!r:.600}\n  dcache {replies[1]!r:.600}")
         waiting = now

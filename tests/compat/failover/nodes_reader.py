@@ -10,28 +10,21 @@ any other error surfaces. What it does not keep: by default Lettuce refreshes at
 (`adaptiveRefreshTriggersTimeout`), and so asks too early for any failover that takes longer than a few attempts to connect; this
 one asks at most every 100 ms.
 """
-import socket
 import sys
 import threading
 import time
 from binascii import crc_hqx
 
+from dcache_support import Client, Push, ReplyError
 from history import History
 
 ANSWER = 1.0  # longest wait for a node's answer
 REFRESH = 0.1  # shortest time between two refreshes
 
 
-class RedisError(Exception):
-    pass
-
-
-class Connection:
-    def __init__(self, address, timeout=ANSWER):
-        host, port = address.rsplit(":", 1)
-        self.socket = socket.create_connection((host, int(port)), timeout=timeout)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.file = self.socket.makefile("rb")
+class Connection(Client):
+    def __init__(self, address):
+        super().__init__(address, timeout=ANSWER)
         self.ask("HELLO", "3")
         for ignored in (
             ("CLIENT", "SETINFO", "lib-name", "Lettuce"),
@@ -40,49 +33,25 @@ class Connection:
         ):
             try:
                 self.ask(*ignored)
-            except RedisError:
+            except ReplyError:
                 pass
 
     def ask(self, *words):
-        words = [word if isinstance(word, bytes) else word.encode() for word in words]
-        self.socket.sendall(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words))
-        reply = self.reply()
+        self.send(*words)
+        reply = self.read()
         while isinstance(reply, Push):
-            reply = self.reply()
-        if isinstance(reply, RedisError):
+            reply = self.read()
+        if isinstance(reply, ReplyError):
             raise reply
         return reply
-
-    def reply(self):
-        line = self.file.readline()
-        if not line.endswith(b"\r\n"):
-            raise ConnectionError("closed")
-        kind, rest = line[:1], line[1:-2]
-        if kind in b"$=":
-            return None if rest == b"-1" else self.file.read(int(rest) + 2)[:-2]
-        if kind in b"*~":
-            return [self.reply() for _ in range(int(rest))]
-        if kind == b">":
-            return Push(self.reply() for _ in range(int(rest)))
-        if kind == b"%":
-            return dict((self.reply().decode(), self.reply()) for _ in range(int(rest)))
-        return {b"-": lambda: RedisError(rest.decode()), b"_": lambda: None}.get(kind, lambda: rest)()
-
-    def close(self):
-        self.file.close()
-        self.socket.close()
-
-
-class Push(list):
-    pass
 
 
 def view(address):
     """What a node says of the cluster: its nodes' ids, and the address that serves each slot."""
     connection = Connection(address)
     try:
-        lines = connection.ask("CLUSTER", "NODES").decode().removeprefix("txt:").splitlines()
-        info = connection.ask("INFO").decode().removeprefix("txt:")
+        lines = connection.ask("CLUSTER", "NODES").decode().splitlines()
+        info = connection.ask("INFO").decode()
         info = dict(line.split(":", 1) for line in info.splitlines() if ":" in line)
     finally:
         connection.close()
@@ -131,7 +100,7 @@ class Reader:
             address = target or self.slots[slot]
             try:
                 return self.connection(address).ask(*words)
-            except RedisError as error:
+            except ReplyError as error:
                 word, *rest = str(error).split(" ")
                 if word != "MOVED" or redirects == 0:
                     raise
@@ -179,7 +148,7 @@ class Reader:
     def look(self, address, views):
         try:
             views.append(view(address))
-        except (OSError, RedisError):
+        except (OSError, ReplyError):
             pass  # not there now, or not ready; the others are asked as well
 
 
