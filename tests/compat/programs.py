@@ -1,7 +1,10 @@
 """Installs and runs the third-party programs that the tests use. A failed installation fails the test."""
 
+import contextlib
 import os
+import platform
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -21,6 +24,13 @@ def run(*command, variables=None, cwd=None, timeout=None):
 
     result = subprocess.run(words, env=environment, cwd=cwd, stdin=subprocess.DEVNULL, timeout=timeout, check=False)
     assert result.returncode == 0, f"`{' '.join(words)}` exited with {result.returncode}"
+
+
+def kill_group(process):
+    """Kills a process that was started in its own session, and the workers that it has left behind."""
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
 
 
 class Installer:
@@ -73,10 +83,41 @@ class Installer:
 
     def python_source(self, package):
         """Returns a directory with the package's source distribution, unpacked."""
-        downloads = self._new_directory()
-        run(*PIP, "download", "--no-binary", package, "--no-deps", "--dest", downloads, package)
+        key = ("python_source", package)
+        if key not in self.installed:
+            downloads = self._new_directory()
+            run(*PIP, "download", "--no-binary", package, "--no-deps", "--dest", downloads, package)
 
-        (archive,) = downloads.glob("*.tar.gz")
+            (archive,) = downloads.glob("*.tar.gz")
+            self.installed[key] = self._unpack(archive)
+
+        return self.installed[key]
+
+    def debian_source(self, package):
+        """Returns a new directory with the upstream sources of a Debian source package, from this machine's mirror."""
+        release = platform.freedesktop_os_release()["VERSION_CODENAME"]
+        query = ["--no-release-info", "--format", "$(REPO_URI)", "Created-By: Packages", f"Release: {release}", "Component: main"]
+        mirror = min(subprocess.check_output(["apt-get", "indextargets", *query], text=True).split())
+
+        # Private lists leave the machine's APT configuration unchanged.
+        downloads = self._new_directory()
+        (downloads / "lists/partial").mkdir(parents=True)
+        (downloads / "sources.list").write_text(f"deb-src {mirror} {release} main\n")
+        settings = {
+            "Dir::Etc::SourceList": downloads / "sources.list",
+            "Dir::Etc::SourceParts": "/dev/null",
+            "Dir::State::Lists": downloads / "lists",
+            "APT::Sandbox::User": "root",
+        }
+        apt = ["apt-get", "-qq", *(f"--option={name}={value}" for name, value in settings.items())]
+
+        run(*apt, "update")
+        run(*apt, "source", "--download-only", package, cwd=downloads)
+
+        (archive,) = (path for path in downloads.glob("*.orig.tar.*") if path.suffix != ".asc")
+        return self._unpack(archive)
+
+    def _unpack(self, archive):
         sources = self._new_directory()
         run("tar", "-xf", archive, "-C", sources, "--strip-components", 1)
         return sources

@@ -13,7 +13,6 @@ The producer must exit with status 0. Consumers are killed at the end. Other out
 import contextlib
 import os
 import queue
-import signal
 import subprocess
 import tempfile
 import threading
@@ -22,7 +21,7 @@ from collections import deque
 
 import pytest
 from dcache_support import Cluster
-from programs import COMPAT
+from programs import COMPAT, kill_group
 
 pytestmark = pytest.mark.ci
 
@@ -111,12 +110,6 @@ class Run(contextlib.ExitStack):
         if remaining <= 0 or not self.receive(min(remaining, PROGRESS_TIMEOUT)):
             raise Failure(f"timed out with {self.ready} processes ready and {len(self.pending)} jobs or parts missing: "
                           f"{sorted(self.pending)[:5]}")
-
-
-def kill_group(process: subprocess.Popen[str]) -> None:
-    with contextlib.suppress(ProcessLookupError):
-        os.killpg(process.pid, signal.SIGKILL)
-    process.wait()
 
 
 def round_counters(cluster: Cluster) -> dict[str, int]:

@@ -1,6 +1,6 @@
 <?php
 // Laravel's own tests of caches with tags, with TaggedRedisStore in place of the array they are written for, and one of two nodes.
-// LARAVEL is the folder of its source archive, in which run-adapters has put EmptyStore for ArrayStore.
+// LARAVEL is the folder of its source archive, in which test_adapters.py has put EmptyStore for ArrayStore.
 
 use Illuminate\Cache\Repository;
 use Illuminate\Container\Container;

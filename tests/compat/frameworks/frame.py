@@ -1,6 +1,6 @@
 """What every framework's script needs: where the servers are, when a node is taken away, and what may then be read back.
 
-drive.py starts the script and talks with it in lines: `@fault` asks it to kill a node, `@back` to start that node again, `@ok` is
+test_frameworks.py starts the script and talks with it in lines: `@fault` asks it to kill a node, `@back` to start that node again, `@ok` is
 the end. Everything else that is printed goes to the script's log.
 """
 import json
