@@ -15,7 +15,10 @@ pub const FAILURE_TIMEOUT: &str = "failure-timeout";
 pub const AUTO_REBALANCE: &str = "auto-rebalance";
 
 /// The setting that controls whether a returning node becomes primary for its former partitions again.
-pub const FAILBACK: &str = "give-back";
+pub const FAILBACK: &str = "failback";
+
+/// The key under which the metadata stores [`FAILBACK`]. Every other setting is stored under its name.
+pub const FAILBACK_KEY: &str = "give-back";
 
 /// The setting that controls how key names are shown to operators: `plain` for full names, or `groups` for only their
 /// leading segments.
@@ -47,6 +50,18 @@ pub struct Setting {
     pub default: String,
     /// A description of the setting.
     pub about: String,
+}
+
+impl Setting {
+    /// Returns the key under which the metadata stores the setting.
+    pub fn key(&self) -> &str {
+        if self.name == FAILBACK { FAILBACK_KEY } else { &self.name }
+    }
+}
+
+/// Returns the name of the setting that the metadata stores under `key`.
+pub fn name_of(key: &str) -> &str {
+    if key == FAILBACK_KEY { FAILBACK } else { key }
 }
 
 /// The list of all settings. Kind `Settings`.

@@ -48,6 +48,23 @@ fn second_run_leaves_the_epoch_unchanged() {
 }
 
 #[test]
+fn failback_has_one_name() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    let settings = "kind: Settings\nsettings: {failback: 'no'}";
+
+    apply(&home, &node, &[settings], &[], 0);
+    apply(&home, &node, &[settings], &["--dry-run", "--exit-code"], 0);
+    for command in ["get", "diff", "history"] {
+        let shown = node.ok(&home, &["config", command]);
+        assert!(shown.text().contains("failback") && !shown.text().contains("give-back"), "{shown:?}");
+    }
+
+    apply(&home, &node, &[NOTHING], &["--prune", "--yes"], 0);
+    assert_eq!(node.ok(&home, &["config", "get", "failback"]).text(), "yes\n");
+}
+
+#[test]
 fn printed_yaml_round_trips() {
     let home = Home::new();
     let source = Node::start(&home, "n1", &[]);

@@ -6,7 +6,7 @@
 use super::{ChangeRefused, Metadata};
 use dcache_protocol::control::rebuild_after_default;
 use dcache_protocol::settings::{
-    AUTO_REBALANCE, FAILBACK, KEY_NAMES, REBUILD_AFTER, SNAPSHOT_SCHEDULE, SettingChange, SettingValues,
+    AUTO_REBALANCE, FAILBACK_KEY, KEY_NAMES, REBUILD_AFTER, SNAPSHOT_SCHEDULE, SettingChange, SettingValues,
     SettingsRevision,
 };
 use dcache_protocol::size::parse_duration_ms;
@@ -135,7 +135,7 @@ impl Metadata {
 
     /// Returns whether partitions fail back to their preferred primary when it returns.
     pub fn is_failback_enabled(&self) -> bool {
-        self.settings.get(FAILBACK) != Some("no")
+        self.settings.get(FAILBACK_KEY) != Some("no")
     }
 
     /// Returns whether operators see only the prefixes of key names.

@@ -10,8 +10,8 @@ use dcache_engine::Limit as Block;
 use dcache_keyspace::events::EventFilter;
 use dcache_notifications::interests::EVENTS_SETTING;
 use dcache_protocol::settings::{
-    AUTO_REBALANCE, FAILBACK, FAILURE_TIMEOUT, KEY_NAMES, REBUILD_AFTER, SENTINEL_NAMES, SENTINEL_NAMES_DEFAULT,
-    SNAPSHOT_SCHEDULE, Setting, SettingValues, Settings,
+    AUTO_REBALANCE, FAILBACK, FAILBACK_KEY, FAILURE_TIMEOUT, KEY_NAMES, REBUILD_AFTER, SENTINEL_NAMES,
+    SENTINEL_NAMES_DEFAULT, SNAPSHOT_SCHEDULE, Setting, SettingValues, Settings, name_of,
 };
 use dcache_protocol::size::{format_duration_ms, parse_duration_ms, parse_size};
 use dcache_protocol::snapshot::Schedule;
@@ -171,10 +171,10 @@ pub(crate) const ROWS: &[SettingRow] = &[
         |text| Ok(New::Bound(SlowLogKind::LargeRequest, signed(text)?)),
     ),
     also(
-        of_cluster(FAILBACK, "yes: return partitions to their preferred primary", |metadata| {
+        of_cluster(FAILBACK_KEY, "yes: return partitions to their preferred primary", |metadata| {
             yes(metadata.is_failback_enabled())
         }),
-        &["failback"],
+        &[FAILBACK],
     ),
     packing(
         "hash-max-listpack-entries",
@@ -393,8 +393,13 @@ impl Node {
     pub fn settings(&self) -> Settings {
         let view = self.view();
         let items = ROWS.iter().map(|row| Setting {
-            name: row.name.into(),
-            aliases: row.aliases.iter().map(|alias| (*alias).into()).collect(),
+            name: name_of(row.name).into(),
+            aliases: row
+                .aliases
+                .iter()
+                .filter(|alias| **alias != name_of(row.name))
+                .map(|alias| (*alias).into())
+                .collect(),
             value: row.read(self, &view.metadata),
             default: row.default_of(&view.metadata),
             about: row.about.into(),
@@ -414,12 +419,18 @@ impl Node {
 
     /// Validates values entered by a user and converts their names and values to the form stored in the metadata.
     pub fn understood(&self, typed: &SettingValues) -> Result<SettingValues, String> {
-        if typed.keys().any(|name| name.eq_ignore_ascii_case(FAILURE_TIMEOUT)) {
+        let (fixed, typed): (Vec<_>, Vec<_>) =
+            typed.iter().partition(|(name, _)| name.eq_ignore_ascii_case(FAILURE_TIMEOUT));
+
+        // The list of settings shows the failure timeout, and must be accepted as it is.
+        let current_ms = parse_duration_ms(&self.failure_timeout().to_string());
+        if fixed.iter().any(|(_, value)| value.as_deref().is_none_or(|text| parse_duration_ms(text) != current_ms)) {
             return Err(format!("{FAILURE_TIMEOUT} is fixed at cluster init. To change it, create a new cluster"));
         }
+
         let understood = typed.iter().map(|(name, value)| {
             let row = find(name).ok_or_else(|| format!("unknown setting {name:?}"))?;
-            let failed = |typed: &str, why: String| format!("{} cannot be {typed:?}: {why}", row.name);
+            let failed = |typed: &str, why: String| format!("{} cannot be {typed:?}: {why}", name_of(row.name));
             let text = |typed: &String| row.text_of(self, typed).map_err(|why| failed(typed, why));
             Ok((row.name.to_owned(), value.as_ref().map(text).transpose()?))
         });
@@ -434,7 +445,7 @@ impl Node {
     pub fn settings_with(&self, values: &SettingValues) -> Settings {
         let mut settings = self.settings();
         for setting in &mut settings.items {
-            if let Some(value) = values.get(&setting.name) {
+            if let Some(value) = values.get(setting.key()) {
                 setting.value = value.clone().unwrap_or_else(|| setting.default.clone());
             }
         }
@@ -485,7 +496,7 @@ impl SettingRow {
         match self.name {
             REBUILD_AFTER => format_duration_ms(metadata.rebuild_after_at_first().as_millis() as u64),
             AUTO_REBALANCE => yes(metadata.rebalances_itself_at_first()),
-            FAILBACK => yes(true),
+            FAILBACK_KEY => yes(true),
             KEY_NAMES => "plain".into(),
             SENTINEL_NAMES => SENTINEL_NAMES_DEFAULT.into(),
             SNAPSHOT_SCHEDULE => "off".into(),
@@ -615,7 +626,7 @@ mod tests {
         for (name, typed, why) in [
             ("timeout", "1500ms", "timeout cannot be \"1500ms\": argument couldn't be parsed into an integer"),
             ("rebuild-after", "0", "rebuild-after cannot be \"0\": expected a duration from 1s to 7d"),
-            ("give-back", "2", "give-back cannot be \"2\": expected yes or no"),
+            ("failback", "2", "failback cannot be \"2\": expected yes or no"),
             ("maxmemory", "1gb", "unknown setting \"maxmemory\""),
         ] {
             assert_eq!(text(name, typed), Err(why.into()));

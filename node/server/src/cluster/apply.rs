@@ -47,7 +47,7 @@ pub fn plan(core: &Node, metadata: &Metadata, request: &ApplyRequest, by: &str) 
 /// Returns a warning for each stored number that the node has clamped to its setting's range.
 pub fn clamped_settings(core: &Node, metadata: &Metadata) -> Vec<String> {
     let warning = |setting: &Setting| {
-        let stored: i64 = metadata.settings.get(&setting.name)?.parse().ok()?;
+        let stored: i64 = metadata.settings.get(setting.key())?.parse().ok()?;
         let limit: i64 = setting.value.parse().ok()?;
         (stored != limit).then(|| format!("{} is limited to {limit}; {stored} is out of range", setting.name))
     };
@@ -86,10 +86,10 @@ fn change_set(
     let typed = request.settings.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
     let values = core.understood(&typed)?;
     for setting in settings {
-        let Some(value) = values.get(&setting.name) else { continue };
-        declared.insert((ObjectKind::Setting, &setting.name));
+        let Some((key, value)) = values.get_key_value(setting.key()) else { continue };
+        declared.insert((ObjectKind::Setting, key));
         if value.as_deref() != Some(stored_value(metadata, setting)) {
-            set.settings.insert(setting.name.clone(), value.clone());
+            set.settings.insert(key.clone(), value.clone());
         }
     }
 
@@ -119,5 +119,5 @@ fn change_set(
 
 /// Returns a setting as it was written. The value in effect may be clamped or reordered, and would look like drift.
 fn stored_value<'a>(metadata: &'a Metadata, setting: &'a Setting) -> &'a str {
-    metadata.settings.get(&setting.name).unwrap_or(&setting.default)
+    metadata.settings.get(setting.key()).unwrap_or(&setting.default)
 }

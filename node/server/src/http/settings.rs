@@ -8,7 +8,7 @@ use axum::extract::{Extension, State};
 use dcache_cluster::metadata::Command;
 use dcache_protocol::Role;
 use dcache_protocol::control::List;
-use dcache_protocol::settings::{Settings, SettingsRequest, SettingsRevision};
+use dcache_protocol::settings::{Settings, SettingsRequest, SettingsRevision, name_of};
 
 pub fn routes() -> Routes {
     Routes::default().get(Role::View, "/v1/settings", list).get(Role::View, "/v1/settings/revisions", revisions).put(
@@ -26,7 +26,12 @@ async fn list(State(cluster): ClusterState) -> ApiResult<Settings> {
 
 /// Lists recent changes to the runtime settings.
 async fn revisions(State(cluster): ClusterState) -> ApiResult<List<SettingsRevision>> {
-    wrap("SettingsRevisionList", List { items: cluster.metadata().settings.revisions().cloned().collect() })
+    let mut items: Vec<_> = cluster.metadata().settings.revisions().cloned().collect();
+    for change in items.iter_mut().flat_map(|revision| &mut revision.changes) {
+        change.name = name_of(&change.name).into();
+    }
+
+    wrap("SettingsRevisionList", List { items })
 }
 
 /// Changes runtime settings.
@@ -42,7 +47,7 @@ async fn set(
         return wrap("Settings", core.settings_with(&values));
     }
 
-    let names: Vec<_> = values.keys().map(String::as_str).collect();
+    let names: Vec<_> = values.keys().map(|key| name_of(key)).collect();
     subject.is(names.join(" "));
 
     let by = operator.user.as_deref().unwrap_or_default().to_owned();

@@ -6,7 +6,7 @@ use dcache_cluster::metadata::users::{Account, find};
 use dcache_protocol::NamespaceSpec;
 use dcache_protocol::apply::{FieldChange, ObjectAction, ObjectChange, ObjectKind};
 use dcache_protocol::namespace::NamespaceDeclaration;
-use dcache_protocol::settings::Setting;
+use dcache_protocol::settings::{Setting, name_of};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,6 +30,7 @@ pub fn between(before: &Metadata, after: &Metadata, settings: &[Setting]) -> Vec
             after: new.get(name).cloned(),
         };
         let fields = names(&old, &new).into_iter().map(field).filter(|field| field.before != field.after).collect();
+        let name = if object == ObjectKind::Setting { name_of(name) } else { name };
         changes.push(ObjectChange { object, name: name.into(), action, fields });
     };
 
@@ -51,7 +52,7 @@ pub fn between(before: &Metadata, after: &Metadata, settings: &[Setting]) -> Vec
 
     for setting in settings {
         let fields = |of: &Metadata| Fields::from([("value".into(), stored_value(of, setting).into())]);
-        compare(ObjectKind::Setting, &setting.name, [before, after].map(fields));
+        compare(ObjectKind::Setting, setting.key(), [before, after].map(fields));
     }
 
     changes
