@@ -35,10 +35,25 @@ fn matches(route: HttpRoute, method: &str, path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::Value;
+
+    /// Returns the routes of the OpenAPI description. `control_routes` would compile every handler into this test.
+    fn described_routes() -> Vec<HttpRoute> {
+        let description: Value = serde_json::from_str(include_str!("../openapi.json")).expect("valid JSON");
+        let mut routes = Vec::new();
+
+        for (path, operations) in description["paths"].as_object().expect("paths") {
+            for method in operations.as_object().expect("operations").keys() {
+                let (method, path) = (method.to_uppercase().leak(), path.clone().leak());
+                routes.push(HttpRoute { method, path, needs: None, event: None, handler: "" });
+            }
+        }
+        routes
+    }
 
     #[test]
     fn every_row_names_a_route_and_a_command() {
-        let routes = crate::http::control_routes();
+        let routes = described_routes();
 
         for (method, path, command) in EQUIVALENTS {
             let mut renames = Renames::default();
