@@ -72,7 +72,7 @@ impl Rules {
 
     /// Returns whether a failure may leave a part of `unit`.
     pub fn may_tear(&self, unit: &Unit, is_after_kill: bool) -> bool {
-        // Such a request runs without undo data ("Limits" in `transactions.md`).
+        // Such a request runs without undo data ("Atomicity" in `transactions.md`).
         if unit.flushes() {
             return true;
         }

@@ -41,7 +41,7 @@ tls:
 
 # Every node has a volume for its identity and the cluster metadata.
 persistence:
-  size: 4Gi                # allow twice the size of the persisted keys, or three times with the log
+  size: 4Gi                # allow twice the size of the persisted keys, or four times with the log
   storageClass: ''
   keys: ''                 # 'off', stop (the default), log, or an interval such as 5m: `persist` of all namespaces
 

@@ -165,7 +165,7 @@ impl Driver {
         units
     }
 
-    /// Returns whether the units must have a serial order ("several keys" in `guarantees.md`). `transactions.md` lists
+    /// Returns whether the units must have a serial order ("atomicity" in `guarantees.md`). `transactions.md` lists
     /// the requests that are not isolated.
     fn are_isolated(&self, units: &[Unit]) -> bool {
         let writers = units.iter().filter(|unit| unit.writes()).count();
@@ -187,7 +187,7 @@ impl Driver {
     }
 
     /// Returns whether a replica may serve `read` while one of `units` writes its key. "Replica reads are not isolated"
-    /// ("several keys" in `guarantees.md`), so the reply is not checked.
+    /// ("atomicity" in `guarantees.md`), so the reply is not checked.
     fn may_see_a_part(&self, read: &Unit, units: &[Unit]) -> bool {
         let is_on_replicas = |key: &KeyId| self.causes.spec(*key).reads != Reads::Primary;
         let is_written = |key: &KeyId| units.iter().any(|unit| unit.writes() && unit.keys.contains(key));

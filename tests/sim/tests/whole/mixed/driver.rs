@@ -394,7 +394,7 @@ impl Driver {
     }
 
     /// Gives up on a unit that lists keys while they expire or are evicted, or while a refused write is being undone.
-    /// `KEYS` is not isolated, and other nodes run it by their own clocks ("Atomicity and cost" in `transactions.md`).
+    /// `KEYS` is not isolated, and other nodes run it by their own clocks ("Atomicity" in `transactions.md`).
     fn excuse_listing(&mut self, unit: &Unit) {
         let lists = unit.commands.iter().any(|command| matches!(&*command[0], "KEYS" | "SCAN" | "DBSIZE"));
         let has_two_clocks = unit.commands.len() > 1 && self.features.has(Feature::Expiry);
@@ -473,7 +473,7 @@ impl Driver {
             event.count(&self.world);
         }
 
-        // Such a request has no undo data, so any part of it may remain ("Limits" in `transactions.md`).
+        // Such a request has no undo data, so any part of it may remain ("Atomicity" in `transactions.md`).
         let is_refused = |reply: &Value| matches!(reply, Value::Error(text) if text.starts_with("OOM") || text.starts_with("NOREPLICAS"));
         let has_refusal = matches!(outcome, Outcome::Replied(Value::Array(replies)) if replies.iter().any(is_refused));
         if unit.flushes() && (*outcome == Outcome::Unknown || has_refusal) {

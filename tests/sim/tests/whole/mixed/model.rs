@@ -35,7 +35,7 @@ pub struct Entry {
 /// The deviations from a single server that one key may show. Each is allowed only once its cause has occurred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Permit {
-    /// The key may be evicted, or its loss has been reported ("strong writes" and "expiry" in `guarantees.md`).
+    /// The key may be evicted, or its loss has been reported ("strong writes" in `guarantees.md`).
     pub may_vanish: bool,
     /// The key's primary has failed, so its latest writes may be lost ("eventual writes").
     pub may_lose_latest: bool,

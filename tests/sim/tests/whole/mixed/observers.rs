@@ -132,7 +132,7 @@ impl Observers {
             let mut expected = names(&self.expected_events);
             let mut received = names(&self.received_events);
 
-            // The new primary's events can overtake the last ones of the old primary ("Limits" in `transactions.md`).
+            // The new primary's events can overtake the last ones of the old primary ("Atomicity" in `transactions.md`).
             if causes.has_new_primary(id) {
                 expected.sort();
                 received.sort();

@@ -145,7 +145,7 @@ impl Causes {
         after.term > before.term && !(is_split && is_same)
     }
 
-    /// Returns whether the key may be evicted while a request holds it ("Limits" in `transactions.md`).
+    /// Returns whether the key may be evicted while a request holds it ("Atomicity" in `transactions.md`).
     pub fn may_evict_held(&self, key: usize) -> bool {
         self.has_evicted_held && is_evictable(&self.specs[key])
     }

@@ -160,7 +160,7 @@ pub fn normalize(command: &str, reply: &mut Value) {
         }
         // The subscribers check this count.
         ("PUBLISH", Value::Integer(count)) => *count = 0,
-        // In a transaction, it runs after the other commands and can fail alone ("Atomicity and cost").
+        // In a transaction, it runs after the other commands and can fail alone ("Atomicity").
         ("PUBLISH", reply @ Value::Error(_)) => *reply = Value::Integer(0),
         (_, Value::Array(items) | Value::Set(items)) if UNORDERED.split(' ').any(|name| name == command) => {
             items.sort_by_cached_key(|item| format!("{item:?}"));
