@@ -11,7 +11,7 @@ foreach (['Illuminate/Cache', 'Illuminate/Redis', 'Illuminate/Container', 'Mocke
 }
 require_once __DIR__.'/TaggedRedisStore.php';
 
-function store_at(int $node): App\Cache\TaggedRedisStore
+function store_at(int $node, string $prefix = 'cache'): App\Cache\TaggedRedisStore
 {
     [$host, $port] = explode(':', explode(',', getenv('GATEWAYS'))[$node]);
     $manager = new RedisManager(new Container, 'phpredis', [
@@ -19,17 +19,23 @@ function store_at(int $node): App\Cache\TaggedRedisStore
         'default' => ['host' => $host, 'port' => (int) $port, 'database' => 0],
     ]);
 
-    return new App\Cache\TaggedRedisStore($manager, 'cache');
+    return new App\Cache\TaggedRedisStore($manager, $prefix);
 }
 
 /** What the tests make as an ArrayStore: each begins empty. */
 class EmptyStore extends App\Cache\TaggedRedisStore
 {
+    /** The key prefix of the latest store. */
+    public static $latestPrefix;
+
     public function __construct()
     {
         $store = store_at(0);
         $store->flush();
-        parent::__construct($store->getRedis(), 'cache');
+
+        // dcache remembers misses across a flush. With shared keys, one test's write would be a late fill for another test's miss.
+        self::$latestPrefix = uniqid('cache');
+        parent::__construct($store->getRedis(), self::$latestPrefix);
     }
 }
 
@@ -40,7 +46,7 @@ class LaravelTagsTest extends Illuminate\Tests\Cache\CacheTaggedCacheTest
     public function testAnotherNodeFlushes()
     {
         $here = new Repository(new EmptyStore);
-        $there = new Repository(store_at(1));
+        $there = new Repository(store_at(1, EmptyStore::$latestPrefix));
         $here->tags(['product:42', 'user:7'])->put('page', ['<html>'], 600);
         $here->tags('product:43')->forever('page', 'other');
         $here->put('plain', 'x', 600);
