@@ -34,16 +34,25 @@ fn nodes_with_stale_epoch_are_retried() {
 }
 
 #[test]
-fn epoch_change_during_request_triggers_retry() {
+fn epoch_change_matters_only_before_an_owner_runs() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
-    let pending_reply = open(&mut client, &["DBSIZE"]);
-    let replies: Vec<_> = pending_reply.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
-    assert!(replies.iter().all(Result::is_ok));
-    cluster.publish(&moved(2));
-    let ReplyOutcome::Again(again) = pending_reply.finish(&client.node, replies, &mut Vec::new()) else {
-        panic!("slots moved")
+    (0..30).for_each(|n| assert_eq!(client.call(&["SET", &format!("k{n}"), "v"]), "+OK\r\n"));
+    let carry = |pending_reply: &PendingReply| -> Vec<_> {
+        pending_reply.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect()
     };
+
+    let early = open(&mut client, &["DBSIZE"]);
+    let late = open(&mut gateway(&cluster), &["DBSIZE"]);
+    let early_replies = carry(&early);
+    cluster.publish(&moved(2));
+    let late_replies = carry(&late);
+
+    let mut out = Vec::new();
+    assert!(matches!(early.finish(&client.node, early_replies, &mut out), ReplyOutcome::Done(..)));
+    assert_eq!(out, b":30\r\n");
+
+    let ReplyOutcome::Again(again) = late.finish(&client.node, late_replies, &mut out) else { panic!("slots moved") };
     assert_eq!(again.sub_requests.iter().map(|sub_request| sub_request.to).collect::<Vec<_>>(), [id(2)]);
 }
 
