@@ -117,8 +117,9 @@ def main():
     parser.add_argument("dcache", type=os.path.realpath)
     args = parser.parse_args()
 
-    # Exiting by an exception stops the nodes.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    # The nodes have their own sessions, so only an exception in this process stops them.
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda received, _: sys.exit(128 + received))
 
     with tempfile.TemporaryDirectory() as directory, start_cluster(args.dcache, Path(directory)) as cluster:
         for name, count in count_requests(cluster, Path(directory)):

@@ -1,12 +1,11 @@
 """The cost of writing all keys to disk in the background, while a client overwrites 10,000 keys per second."""
 
-import functools
 import random
 import time
 
-from dcache_support import resident_bytes, wait_until
+from dcache_support import peak_resident_bytes, reset_peak, wait_until
 from harness.load import FixedRateLoad, batches, latencies_ms, send_all
-from harness.measure import MIB, Peak, cpu_seconds_with_children, quantile
+from harness.measure import MIB, cpu_seconds_with_children, quantile
 from harness.registry import benchmark
 
 VALUE_BYTES = 1000
@@ -32,6 +31,7 @@ def background_save(run):
         def save_peer():
             peer.call("BGSAVE")
             wait_for_save(lambda: peer.info("persistence")["rdb_bgsave_in_progress"] == "0")
+            assert peer.info("persistence")["rdb_last_bgsave_status"] == "ok", f"the peer's save failed:\n{peer.log()}"
 
         cells, growth = measure(run, peer, count, save_peer)
         copied = int(peer.info("persistence")["rdb_last_cow_size"])
@@ -62,6 +62,7 @@ def measure(run, server, count, save):
 
     before = Overwrites(server, count, lambda: run.pause(15))
     during = Overwrites(server, count, save)
+    assert server.call("DBSIZE") == count, f"{server.name} did not keep every key"
 
     cells = [f"{phase.p99_ms:.2f} ms" for phase in (before, during)] + [f"{phase.cores:.2f}" for phase in (before, during)]
     return [*cells, f"{during.seconds:.0f} s"], during.peak_bytes - before.peak_bytes
@@ -76,13 +77,13 @@ class Overwrites:
 
         began = time.monotonic()
         cpu = cpu_seconds_with_children(server.pid)
-        peak = Peak(functools.partial(resident_bytes, server.pid))
+        reset_peak(server.pid)
 
-        with peak, FixedRateLoad(server.port, PIPELINES_PER_SECOND, next_commands) as load:
+        with FixedRateLoad(server.port, PIPELINES_PER_SECOND, next_commands) as load:
             action()
         assert load.errors == 0, f"{server.name} refused {load.errors} writes"
 
         self.seconds = time.monotonic() - began
         self.cores = (cpu_seconds_with_children(server.pid) - cpu) / self.seconds
         self.p99_ms = quantile(latencies_ms([load], began, time.monotonic()), 0.99)
-        self.peak_bytes = peak.value
+        self.peak_bytes = peak_resident_bytes(server.pid)

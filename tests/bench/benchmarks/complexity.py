@@ -50,9 +50,7 @@ def complexity(run):
     with node.connect() as client:
         check_coverage(client, limits)
 
-    cluster = run.cluster(memory=MEMORY, partitions=1)
-    members = sorted(cluster.status()["nodes"], key=lambda member: -member["partitions"])
-    replicated = System(*(cluster.node(member["name"]) for member in members))
+    replicated = System.from_cluster(run.cluster(memory=MEMORY, partitions=1))
 
     row = run.table("case", "way", "growth", "limit")
     for way, system in (("node", System(node)), ("replicated", replicated), ("undoable", replicated)):

@@ -1,13 +1,14 @@
 """The gain and the cost of `--compress auto`. The values of each set repeat under new keys."""
 
+import contextlib
 import functools
 import itertools
 import random
 import statistics
 
 from benchmarks import compression_values
-from dcache_support import Client, ReplyError, encode
-from harness.load import batches, send_all
+from dcache_support import encode
+from harness.load import batches, raise_unless_full, send_all
 from harness.measure import System, alternate, on_core
 from harness.registry import benchmark
 
@@ -50,11 +51,11 @@ def cpu(run):
         entry = functools.partial(make_entry, prefix, values)
         groups = list(batches(map(entry, numbers), DEPTH))
 
-        with run.node() as plain, run.node() as compressing:
+        with run.node() as plain, run.node() as compressing, contextlib.ExitStack() as clients:
             compressing.cli.run("namespace", "set", "default", "--compress", "auto")
             for node in (plain, compressing):
                 send_all(node.port, (("SET", *entry(number)) for number in range(count)), FILL_BATCH)
-            sides = [(System(node), [run.enter_context(node.connect()) for _ in range(CONNECTIONS)]) for node in (plain, compressing)]
+            sides = [(System(node), [clients.enter_context(node.connect()) for _ in range(CONNECTIONS)]) for node in (plain, compressing)]
 
             for verb, make_exchange in (("SET", write_exchange), ("GET", read_exchange)):
                 sample = functools.partial(cpu_microseconds, exchanges=[make_exchange(group) for group in groups])
@@ -73,13 +74,12 @@ def make_entry(prefix, values, number):
 
 
 def keys_held(server, entry):
-    """Writes until a fifth of the keys have been evicted. Returns the number of remaining keys."""
-    with Client(server.port) as client:
+    """Writes until a fifth of the keys have been evicted or refused. Returns the number of remaining keys."""
+    with server.connect() as client:
         for first in itertools.count(0, FILL_BATCH):
             commands = (("SET", *entry(number)) for number in range(first, first + FILL_BATCH))
             for reply in client.pipeline(commands, check=False):
-                if isinstance(reply, ReplyError) and not str(reply).startswith("OOM"):
-                    raise reply
+                raise_unless_full(reply)
 
             if (held := client.call("DBSIZE")) < first * 0.8:
                 return held

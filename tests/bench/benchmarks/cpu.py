@@ -1,7 +1,7 @@
 """The CPU time of dcache and of a peer on the workloads in cpu_workloads.py, for each shape of deployment.
 
-Both systems receive the same requests in alternating rounds. The CPU time is that of all server processes, less what they
-use when idle.
+Both systems receive the same requests in alternating rounds, and every round repeats them. The CPU time is that of all server
+processes, less what they use when idle.
 """
 
 import dataclasses
@@ -60,11 +60,7 @@ class Shapes:
         return System(self.run.node(*flags, **self.node_options))
 
     def cluster(self, **settings):
-        """Starts three nodes. Clients connect to the gateway of the node with the most partitions."""
-        cluster = self.run.cluster(**self.node_options, **settings)
-        members = sorted(cluster.status()["nodes"], key=lambda member: -member["partitions"])
-
-        return System(*(cluster.node(member["name"]) for member in members))
+        return System.from_cluster(self.run.cluster(**self.node_options, **settings))
 
     def peer(self):
         port = free_port()

@@ -5,8 +5,9 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from harness.load import VALUE
+
 KEYS = 20_000
-VALUE = "x" * 100
 ZIPF_WEIGHTS = list(itertools.accumulate(rank**-0.99 for rank in range(1, KEYS + 1)))
 
 RATE_LIMITER = """

@@ -15,12 +15,15 @@ import random
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from dcache_support import Client, Memcached, ReplyError
-from harness.load import batches
+from dcache_support import Memcached, ReplyError
+from harness.load import batches, raise_unless_full
 from harness.registry import benchmark
 
 BATCH = 32
 BLOB_BYTES = 1 << 22
+
+# The replies to a write that memcached has no room for.
+MEMCACHED_REFUSALS = (b"SERVER_ERROR out of memory", b"SERVER_ERROR object too large")
 
 
 @dataclass
@@ -54,7 +57,7 @@ def hit_ratio(run):
     row = run.table("trace", "limit", "server", "hit ratio", "refused writes")
     for trace in traces:
         for name, server, execute in start_caches(run, trace.limit_mib):
-            with server, Client(server.port) as client:
+            with server, server.connect() as client:
                 replay = Replay(functools.partial(execute, client))
                 for batch in batches(read(trace), BATCH):
                     replay.send(batch)
@@ -71,7 +74,7 @@ def start_caches(run, limit_mib):
             server = run.peer("--maxmemory", f"{limit_mib}mb", "--maxmemory-policy", policy, program=program)
             yield f"{name}, {policy}", server, execute_resp
 
-    yield "memcached", Memcached(f"--memory-limit={limit_mib}", "--threads=1"), execute_memcached
+    yield "memcached", run.enter_context(Memcached(f"--memory-limit={limit_mib}", "--threads=1")), execute_memcached
 
 
 def read_trace(directory, trace):
@@ -93,12 +96,13 @@ def generate_trace(count, _trace):
 
 
 class Replay:
-    """Counts the hits of one cache, and checks every value that it returns."""
+    """Counts the hits of one cache, and fails if it returns a value that was overwritten or deleted."""
 
     def __init__(self, execute):
         self.execute = execute
-        self.blob = random.Random(20261122).randbytes(BLOB_BYTES)
-        # The length of the value that was last stored under each key.
+        self.rng = random.Random(1)
+        self.blob = self.rng.randbytes(BLOB_BYTES)
+        # The slice of `blob` that was last stored under each key.
         self.stored = {}
         self.reads = 0
         self.hits = 0
@@ -118,27 +122,32 @@ class Replay:
 
     def send_once(self, requests):
         """Returns the reads that missed."""
-        results = self.execute([(op, key, self.value(key, size) if op == "s" else None) for op, key, size in requests])
+        parts = [self.choose_part(size) if op == "s" else None for op, _, size in requests]
+        commands = [(op, key, part and self.blob[part]) for (op, key, _), part in zip(requests, parts, strict=True)]
+        results = self.execute(commands)
 
         misses = []
-        for request, result in zip(requests, results, strict=True):
+        for request, part, result in zip(requests, parts, results, strict=True):
             match request.op:
                 case "s" if result:
-                    self.stored[request.key] = request.value_bytes
+                    self.stored[request.key] = part
                 case "s":
                     self.refused_writes += 1
+                case "d":
+                    self.stored.pop(request.key, None)
                 case "g" if result is None:
                     misses.append(request)
                 case "g":
-                    assert result == self.value(request.key, self.stored[request.key]), f"wrong reply for {request.key}"
+                    assert request.key in self.stored, f"{request.key} was deleted or never stored"
+                    assert result == self.blob[self.stored[request.key]], f"wrong value for {request.key}"
                     self.hits += 1
 
         return misses
 
-    def value(self, key, size):
-        """Returns incompressible bytes that depend on the key and the size."""
-        offset = (int(key) * 2654435761 + size * 40503) % (BLOB_BYTES - size)
-        return self.blob[offset : offset + size]
+    def choose_part(self, size):
+        """Returns a random slice of the incompressible `blob`, so that each write of a key has a different value."""
+        offset = self.rng.randrange(BLOB_BYTES - size)
+        return slice(offset, offset + size)
 
 
 def execute_resp(client, requests):
@@ -146,6 +155,8 @@ def execute_resp(client, requests):
     verbs = {"g": "GET", "d": "DEL"}
     commands = [("SET", key, value) if op == "s" else (verbs[op], key) for op, key, value in requests]
     replies = client.pipeline(commands, check=False)
+    for reply in replies:
+        raise_unless_full(reply)
 
     return [reply if op == "g" else not isinstance(reply, ReplyError) for (op, *_), reply in zip(requests, replies, strict=True)]
 
@@ -163,7 +174,9 @@ def execute_memcached(client, requests):
     for op, *_ in requests:
         line = client.reader.readline()
         if op != "g":
-            results.append(line in (b"STORED\r\n", b"DELETED\r\n"))
+            succeeded = line in (b"STORED\r\n", b"DELETED\r\n", b"NOT_FOUND\r\n")
+            assert succeeded or line.startswith(MEMCACHED_REFUSALS), f"unexpected reply from memcached: {line!r}"
+            results.append(succeeded)
         elif line == b"END\r\n":
             results.append(None)
         else:

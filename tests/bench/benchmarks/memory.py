@@ -3,9 +3,9 @@
 import functools
 import random
 
-from dcache_support import resident_bytes
+from dcache_support import peak_resident_bytes, reset_peak, resident_bytes
 from harness.load import send_all
-from harness.measure import MIB, Peak, ratio
+from harness.measure import MIB, ratio
 from harness.registry import benchmark
 
 # Large enough that nothing is evicted.
@@ -72,11 +72,12 @@ def shifts(run):
 
         with start() as server:
             for title, prefix, sizes in phases:
-                with Peak(functools.partial(resident_bytes, server.pid)) as peak:
-                    send_all(server.port, writes(prefix, sizes), depth=64)
+                reset_peak(server.pid)
+                send_all(server.port, writes(prefix, sizes), depth=64)
+                peak = peak_resident_bytes(server.pid)
 
                 keys, stored = stored_bytes(server)
-                row(name, title, f"{keys:,}", f"{stored / limit:.0%}", f"{peak.value / MIB:.0f} MiB")
+                row(name, title, f"{keys:,}", f"{stored / limit:.0%}", f"{peak / MIB:.0f} MiB")
 
 
 def cache_starters(run, limit_mib):

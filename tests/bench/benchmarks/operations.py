@@ -1,7 +1,6 @@
 """The effect on clients of a full sync, rolling restarts, rebalancing and partition splits."""
 
 import contextlib
-import functools
 import itertools
 import os
 import random
@@ -9,7 +8,14 @@ import statistics
 import time
 from http import HTTPStatus
 
-from dcache_support import Client, ReplyError, resident_bytes, wait_until
+from dcache_support import (
+    Client,
+    ReplyError,
+    peak_resident_bytes,
+    reset_peak,
+    resident_bytes,
+    wait_until,
+)
 from harness.load import (
     FixedRateLoad,
     batches,
@@ -18,7 +24,7 @@ from harness.load import (
     reads_and_writes,
     send_all,
 )
-from harness.measure import MIB, Background, Peak, quantile
+from harness.measure import MIB, Background, quantile
 from harness.registry import benchmark
 
 REQUESTS_PER_SECOND = 1000
@@ -53,18 +59,21 @@ def full_sync(run):
     wait_until(lambda: resident_bytes(target.pid) > full / 2, "half of the sync", OPERATION_TIMEOUT_SECONDS)
 
     baselines = kill_target()
-    with contextlib.ExitStack() as stack:
-        peaks = [stack.enter_context(watch_memory(node)) for node in sources]
-        began = time.monotonic()
-        target.start()
-        peaks.append(stack.enter_context(watch_memory(target)))
+    for node in sources:
+        reset_peak(node.pid)
 
-        cluster.wait_until_healthy(OPERATION_TIMEOUT_SECONDS)
-        ended = time.monotonic()
-        run.pause(1)
+    began = time.monotonic()
+    target.start()
+    cluster.wait_until_healthy(OPERATION_TIMEOUT_SECONDS)
+    ended = time.monotonic()
+    run.pause(1)
 
+    # The cluster is also healthy if the other two nodes have replaced the target's replicas.
     synced = resident_bytes(target.pid)
-    extra = max(peak.value - baseline for peak, baseline in zip(peaks, [*baselines, synced], strict=True))
+    assert synced > 0.9 * node_mib * MIB, f"{target.name} holds only {synced / MIB:.0f} MiB"
+
+    peaks = [peak_resident_bytes(node.pid) for node in cluster.nodes]
+    extra = max(peak - baseline for peak, baseline in zip(peaks, [*baselines, synced], strict=True))
     p99s = (f"{quantile(samples, 0.99):.1f} ms" for samples in (quiet, latencies_ms(loads, began, ended)))
 
     row = run.table("synced", "speed", "extra memory", "p99 before", "p99 during", "errors")
@@ -140,14 +149,18 @@ def splitting(run):
     def operate(*words):
         cluster.cli.run(*words, "--yes", "--guard-p99=off", timeout=OPERATION_TIMEOUT_SECONDS)
 
-    def split(partitions, *flags):
-        operate("rebalance", "--partitions", partitions, *flags)
+    def check_partitions(count):
+        assert cluster.status()["partitions"] == count, f"the split into {count} did not finish"
+
+    def split(count):
+        operate("rebalance", "--partitions", count)
+        check_partitions(count)
 
     def split_during_crash():
         status = cluster.status()
         victim = next(node["name"] for node in status["nodes"] if node["partitions"] > 0 and node["name"] != status["leader"])
 
-        split(8, "--no-wait")
+        operate("rebalance", "--partitions", 8, "--no-wait")
         cluster.node(victim).kill()
         run.pause(5)
         cluster.node(victim).start()
@@ -156,6 +169,7 @@ def splitting(run):
             return not cluster.nodes[0].api("/v1/cluster").get("operation") and cluster.is_healthy()
 
         wait_until(is_settled, "the split", OPERATION_TIMEOUT_SECONDS, ignoring=(OSError,), interval=0.5)
+        check_partitions(8)
 
     def add_nodes():
         for _ in range(run.size(3, smoke=1)):
@@ -178,8 +192,13 @@ def splitting(run):
 
             began = time.monotonic()
             step()
+            seconds = time.monotonic() - began
+
+            # A write that is still being retried belongs to this step.
+            for writer in writers:
+                writer.wait_for_next_write()
             slowest = max(writer.slowest_seconds for writer in writers)
-            row(title, f"{time.monotonic() - began:.1f} s", f"{slowest * 1000:.0f} ms", sum(writer.retries for writer in writers))
+            row(title, f"{seconds:.1f} s", f"{slowest * 1000:.0f} ms", sum(writer.retries for writer in writers))
 
     assert count_missing(cluster, keys) == 0, "the splits lost keys"
 
@@ -208,10 +227,6 @@ def restart_gracefully(node):
 
     node.start()
     wait_until(lambda: node.request("GET", "/readyz")[0] == HTTPStatus.OK, f"{node.name} to be ready", OPERATION_TIMEOUT_SECONDS)
-
-
-def watch_memory(node):
-    return Peak(functools.partial(resident_bytes, node.pid))
 
 
 def start_load(run, node, keys):
@@ -245,7 +260,7 @@ def checked_writers(cluster, count, key_count, interval):
 
 
 class Writer(Background):
-    """Sets its keys to increasing numbers. It retries each write, on the next gateway if the connection fails."""
+    """Sets its keys to increasing numbers. It retries a write for up to a minute, on the next gateway if the connection fails."""
 
     def __init__(self, ports, keys, interval):
         super().__init__()
@@ -253,40 +268,54 @@ class Writer(Background):
         self.keys = keys
         self.interval = interval
         self.client = None
-        self.versions = itertools.count(1)
         self.acknowledged = {}
+        self.last_version = 0
         self.reset_stats()
+
+    def __exit__(self, *_):
+        try:
+            super().__exit__()
+        finally:
+            self.disconnect()
 
     def reset_stats(self):
         self.slowest_seconds = 0.0
         self.retries = 0
 
+    def wait_for_next_write(self):
+        before = self.last_version
+        wait_until(lambda: self.last_version > before or self.error, "the next write", OPERATION_TIMEOUT_SECONDS)
+
     def step(self):
         key = random.choice(self.keys)
-        version = next(self.versions)
+        version = self.last_version + 1
 
         began = time.monotonic()
-        while not self.try_write(key, version):
-            self.retries += 1
-            if self.is_stopping.wait(RETRY_INTERVAL_SECONDS):
-                return
+        wait_until(lambda: self.write(key, version), f"a write of {key}", ignoring=(ReplyError, OSError), interval=RETRY_INTERVAL_SECONDS)
 
         self.slowest_seconds = max(self.slowest_seconds, time.monotonic() - began)
         self.acknowledged[key] = version
+        self.last_version = version
         time.sleep(self.interval)
 
-    def try_write(self, key, version):
+    def write(self, key, version):
+        """Returns True, or counts a retry and raises the error."""
         try:
             self.client = self.client or Client(next(self.ports))
             previous = self.client.call("SET", key, version, "GET")
-        except ReplyError:
-            return False
-        except OSError:
-            self.client = None
-            return False
+        except (ReplyError, OSError) as error:
+            self.retries += 1
+            if isinstance(error, OSError):
+                self.disconnect()
+            raise
 
         self.check(key, previous)
         return True
+
+    def disconnect(self):
+        if self.client:
+            self.client.close()
+        self.client = None
 
     def check(self, key, value):
         # A write whose outcome is unknown can leave a later version than the acknowledged one.

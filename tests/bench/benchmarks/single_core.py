@@ -6,7 +6,7 @@ The CPU benchmarks run redis-benchmark on the server's core, so that the server 
 import statistics
 from typing import NamedTuple
 
-from dcache_support import Process, Server
+from dcache_support import Process, Server, wait_until
 from harness.load import redis_benchmark
 from harness.measure import System, alternate, median_ratio, on_core
 from harness.registry import benchmark
@@ -30,11 +30,12 @@ def eviction(run):
     row = run.table("request", "server", "CPU", "ratio")
 
     for value_bytes, requests in ((100, 200_000), (1000, 60_000), (8000, 16_000)):
+        words = ("-r", 100_000_000, "SET", "key:__rand_int__", "v" * value_bytes)
         for server in servers.values():
             server.call("FLUSHALL")
-            server.call("CONFIG", "SET", "maxmemory", "64mb")
+            server.call("CONFIG", "SET", "maxmemory", run.size("64mb", smoke="12mb"))
+            fill_until_evicting(server, requests // 10, words)
 
-        words = ("-r", 100_000_000, "SET", "key:__rand_int__", "v" * value_bytes)
         cases = {name: Case(server, words) for name, server in servers.items()}
         compare(run, row, f"SET of {value_bytes:,} B", cases, requests, run.rounds(21))
 
@@ -49,6 +50,7 @@ def tags(run):
     cases = {"no tags": Case(plain, SET), "two tags": Case(tagged, (*SET, "TAGS", 2, "home", "t:__rand_int__"))}
     compare(run, row, "SET", cases, 160_000, run.rounds(21))
 
+    # After an invalidation, a read must check its key's tags against the invalidation records.
     tagged.call("INVALIDATE", "TAG", "other")
     compare(run, row, "GET", {"no tags": Case(plain, GET), "two tags": Case(tagged, GET)}, 160_000, run.rounds(21))
 
@@ -87,8 +89,12 @@ def tail_latency(run):
     peer.wait_for_log("Ready to accept connections")
 
     def bench(target, *flags):
+        size = run.size(["--duration=3s"], smoke=["--duration=200ms", "--keys=1000"])
         with on_core(1):
-            return target.cli.json("bench", *run.size(["--duration=3s"], smoke=["--duration=200ms", "--keys=1000"]), "--yes", *flags)
+            report = target.cli.json("bench", *size, "--yes", *flags)
+
+        assert not report["errors"], f"requests failed: {report['errors']}"
+        return report
 
     rate = int(0.7 * bench(signpost)["rate"])
     assert "cmdstat_get" not in signpost.info("commandstats"), "the load did not reach the peer"
@@ -100,8 +106,19 @@ def tail_latency(run):
         row(title, *(f"{statistics.median(samples):.2f} ms" for samples in (theirs, ours)), f"{median_ratio(ours, theirs):.2f}")
 
 
+def fill_until_evicting(server, requests, words):
+    """Runs redis-benchmark repeatedly, with `requests` requests each time, until the server has evicted a key."""
+    before = server.info("stats")["evicted_keys"]
+
+    def has_evicted():
+        redis_benchmark(server.port, requests, *words)
+        return server.info("stats")["evicted_keys"] != before
+
+    wait_until(has_evicted, f"{server.name} to evict a key")
+
+
 def node_with_namespaces(run, count):
-    """Starts a node whose namespaces divide redis-benchmark's keys by their prefix."""
+    """Starts a node with `count` namespaces, whose prefixes each match 100 of redis-benchmark's 100,000 keys."""
     node = run.node(memory=MEMORY)
     for number in range(count):
         node.cli.run("namespace", "set", f"n{number}", "--prefix", f"key:{number * 1000 // count:010}")

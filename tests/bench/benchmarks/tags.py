@@ -9,14 +9,7 @@ import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from dcache_support import (
-    Client,
-    Node,
-    ReplyError,
-    cpu_seconds,
-    resident_bytes,
-    wait_until,
-)
+from dcache_support import Node, ReplyError, cpu_seconds, resident_bytes, wait_until
 from harness.load import batches, send_all
 from harness.measure import Background
 from harness.registry import benchmark
@@ -27,6 +20,9 @@ BATCH = 1000
 SHARED_TAG = "home"
 CLUSTER_MEMORY = "1GiB"
 READ_INTERVAL_SECONDS = 0.004
+
+# The readers inherit their state, which cannot be pickled.
+FORKING = multiprocessing.get_context("fork")
 
 # Invalidates a tag on a peer, which keeps a set of keys per tag as frameworks do.
 DELETE_MEMBERS = """
@@ -107,9 +103,12 @@ def collisions(run):
     cluster = run.cluster(memory=CLUSTER_MEMORY)
     tags = [f"t:{number}" for number in range(count // 10)]
 
-    fill_cluster(cluster, (("SET", grouped_key("kept", number), "v", "TAGS", 1, f"u:{number}") for number in range(count)))
-    fill_cluster(cluster, (("SET", grouped_key("page", number), "v", "TAGS", 1, tags[number // 10]) for number in range(count)))
-    send_all(cluster.nodes[0].port, (("INVALIDATE", "TAG", *batch) for batch in batches(tags, BATCH)))
+    port = cluster.nodes[0].port
+    send_all(port, (("SET", grouped_key("kept", number), "v", "TAGS", 1, f"u:{number}") for number in range(count)), BATCH)
+    send_all(port, (("SET", grouped_key("page", number), "v", "TAGS", 1, tags[number // 10]) for number in range(count)), BATCH)
+    assert cluster.nodes[0].call("DBSIZE") == 2 * count, "keys were missing before the invalidation"
+
+    send_all(port, (("INVALIDATE", "TAG", *batch) for batch in batches(tags, BATCH)))
 
     def count_existing(prefix):
         keys = (grouped_key(prefix, number) for number in range(count))
@@ -197,8 +196,10 @@ class InvalidationRounds:
         self.run = run
         self.cluster = cluster
         self.key_count = run.size(1_000_000, smoke=1000)
-        self.last_invalidated = multiprocessing.Value("i", 0)
-        self.stale_reads = multiprocessing.Value("i", 0)
+        self.last_invalidated = FORKING.Value("i", 0)
+        self.stale_reads = FORKING.Value("i", 0)
+        # For each reader, the value of `last_invalidated` when its latest successful read began.
+        self.checked_rounds = FORKING.Array("i", run.size(16, smoke=3))
 
     def measure(self, event):
         """Returns the duration of an invalidation that starts just after `event`, in milliseconds."""
@@ -217,22 +218,22 @@ class InvalidationRounds:
 
             wait_until(lambda: client.call("DBSIZE") == 0, "the keys to be swept", ignoring=(ReplyError,))
             outcome.result()
-            self.run.pause(0.2)
+            self.wait_for_reads()
 
         assert self.stale_reads.value == 0, f"{self.stale_reads.value} reads returned an invalidated value"
         return duration_ms
 
     @contextlib.contextmanager
     def readers(self):
-        is_stopping = multiprocessing.Event()
-        ports = [self.cluster.nodes[index % 3].port for index in range(self.run.size(16, smoke=3))]
-        context = multiprocessing.get_context("fork")
-        processes = [context.Process(target=self.read, args=(port, is_stopping), daemon=True) for port in ports]
+        is_stopping = FORKING.Event()
+        count = len(self.checked_rounds)
+        self.checked_rounds[:] = [-1] * count
+        processes = [FORKING.Process(target=self.read, args=(index, is_stopping), daemon=True) for index in range(count)]
 
         for process in processes:
             process.start()
         try:
-            self.run.pause(0.3)
+            self.wait_for_reads()
             yield
         finally:
             is_stopping.set()
@@ -241,14 +242,21 @@ class InvalidationRounds:
 
         assert not any(process.exitcode for process in processes), "a reader failed"
 
-    def read(self, port, is_stopping):
-        while not is_stopping.wait(READ_INTERVAL_SECONDS):
-            with contextlib.suppress(OSError, ReplyError), Client(port) as client:
-                while not is_stopping.wait(READ_INTERVAL_SECONDS):
-                    self.check_one_key(client)
+    def wait_for_reads(self):
+        """Waits until every reader has checked a key since the last invalidation. Readers ignore errors, which faults cause."""
+        wait_until(lambda: min(self.checked_rounds[:]) == self.last_invalidated.value, "a successful read by every reader")
 
-    def check_one_key(self, client):
-        invalidated = self.last_invalidated.value
+    def read(self, index, is_stopping):
+        node = self.cluster.nodes[index % 3]
+
+        while not is_stopping.wait(READ_INTERVAL_SECONDS):
+            with contextlib.suppress(OSError, ReplyError), node.connect() as client:
+                while not is_stopping.wait(READ_INTERVAL_SECONDS):
+                    invalidated = self.last_invalidated.value
+                    self.check_one_key(client, invalidated)
+                    self.checked_rounds[index] = invalidated
+
+    def check_one_key(self, client, invalidated):
         value = client.call("GET", grouped_key("page", random.randrange(self.key_count)))
 
         if value is not None and int(value) <= invalidated:

@@ -87,7 +87,7 @@ def disk(run):
 
 @benchmark("write-log-crashes")
 def crashes(run):
-    """Transactions that are lost or torn by `kill -9`. Each adds a job: a hash, and an element of a list."""
+    """Transactions that are lost or torn by `kill -9`. Fails if dcache loses or tears one."""
     durations = [random.uniform(0.1, 1) * run.size(1, smoke=0.3) for _ in range(run.rounds(50))]
     columns = ("acknowledged", "lost", "torn")
     row = run.table(f"{len(durations)} kills", *columns)
@@ -100,6 +100,10 @@ def crashes(run):
                     totals += crash_once(server, seconds)
 
             row(f"{name}, `{appendfsync}`", *(f"{totals[column]:,}" for column in columns))
+
+            assert totals["acknowledged"] > 0, f"{name} acknowledged no transaction"
+            if program == run.dcache:
+                assert totals["lost"] == totals["torn"] == 0, "dcache must log every transaction before it replies"
 
 
 @contextlib.contextmanager
@@ -166,7 +170,7 @@ def replay_milliseconds(run, program, pipelines):
         send(server, pipelines)
         wait_until_quiet(run, server)
         # Redis postpones writing its log while a sync is in progress.
-        wait_until(lambda: server.info("persistence").get("aof_buffer_length", "0") == "0", "the log to be written")
+        wait_until(lambda: server.info("persistence")["aof_buffer_length"] == "0", "the log to be written")
         keys = server.call("DBSIZE")
 
         server.kill()
@@ -244,4 +248,5 @@ def add_jobs_until_killed(server, seconds):
 
 
 def transaction(job):
+    """Returns the commands that add a job: a hash, and an element of a list."""
     return [("MULTI",), ("HSET", f"job:{job}", "data", "x" * 100), ("RPUSH", "wait", job), ("EXEC",)]

@@ -31,6 +31,12 @@ def send_all(port, commands, depth=200):
             client.pipeline(batch)
 
 
+def raise_unless_full(reply):
+    """Raises an error reply, unless it says that the server is out of memory."""
+    if isinstance(reply, ReplyError) and not str(reply).startswith("OOM"):
+        raise reply
+
+
 def redis_benchmark(port, requests, *words):
     """Runs redis-benchmark with 50 connections, pipeline 16 and 100,000 keys. `words` can start with other options."""
     command = ["redis-benchmark", "-q", "-p", port, "-P", 16, "-r", 100_000, "-n", requests, *words]

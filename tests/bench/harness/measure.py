@@ -24,6 +24,13 @@ class System:
         # CPU time that heartbeats and other timers take, in seconds per second.
         self.idle_rate = 0.0
 
+    @classmethod
+    def from_cluster(cls, cluster):
+        """Returns the cluster's nodes, starting with the one that is the primary of the most partitions."""
+        members = sorted(cluster.status()["nodes"], key=lambda member: -member["partitions"])
+
+        return cls(*(cluster.node(member["name"]) for member in members))
+
     def cpu_seconds(self):
         return cpu_seconds(*(server.pid for server in self.servers))
 
@@ -90,7 +97,7 @@ class Background:
 
 
 class Peak(Background):
-    """The highest result of `read` during a `with` block, in `value`."""
+    """The highest result of `read` during a `with` block, in `value`. It polls, so it can miss a short peak."""
 
     def __init__(self, read):
         super().__init__()
@@ -132,5 +139,5 @@ def median_ratio(samples, baseline):
 
 
 def quantile(samples, share):
-    """Returns NaN if there are no samples."""
+    """Returns the sample that `share` of the samples are below, or NaN if there are none."""
     return sorted(samples)[int(len(samples) * share)] if samples else math.nan

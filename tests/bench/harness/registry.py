@@ -57,6 +57,8 @@ class Run(contextlib.ExitStack):
 
         # The peers' programs by name and version. Ratios are relative to the first peer.
         self.peers = {describe_peer(program): program for program in options.peers}
+        if len(self.peers) < len(options.peers):
+            raise ValueError("two peers have the same name and version; compare them in separate runs")
         self.peer_name, self.peer_program = next(iter(self.peers.items()))
 
     def size(self, full, *, smoke):
