@@ -23,7 +23,7 @@ from dcache_support import Client, Cluster, wait_until
 # A script moves from its worker to a script thread once it takes over a millisecond. Under valgrind, one with two calls takes about
 # that long, so its count would depend on the machine's speed. This one always runs on a script thread.
 SCRIPT = b"for i = 1, 20 do redis.call('INCR', KEYS[1]) end return 1"
-TIMED_WORK = re.compile(r"sampled|WorkerSampler|Node::maintain|shrink_cache|worker::run::|::tend::|Pulse|check_burst")
+TIMED_WORK = re.compile(r"sampled|WorkerSampler|Node::maintain|shrink_cache|pool::run::|::tend::|Pulse|check_burst")
 SERVES_REQUESTS = re.compile(r"Invocation::run|Session::advance|keyspace::string::|LuaVm>::run_next|receive_replication_frames")
 REQUESTS = 400
 WINDOWS = 9

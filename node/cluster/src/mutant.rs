@@ -34,6 +34,10 @@ pub enum Rule {
     ExpiryIsLogged,
     /// A write with an unknown outcome is not retried.
     WritesRunOnce,
+    /// A node that refuses a forwarded request also refuses those that its client has sent behind it.
+    RefusalsHoldBackFollowers,
+    /// A reply is written only after the replies to all earlier requests.
+    RepliesKeepTheirOrder,
     /// A replica serves reads only while it is known to be fresh enough.
     ReplicaReadsAreFresh,
     /// A gateway tightens the staleness bound of a zone read to the age of its last write to the slot.

@@ -1,21 +1,22 @@
 //! The data plane: worker threads and the connections that they serve.
 //!
 //! ```text
-//! client ─► worker::accept ─► (tls_acceptor) ─► connection ─► reply_queue
-//!                                                  ├─► forward            requests for other nodes' keys
-//!                                                  ├─► replication_link   writes for replicas
-//!                                                  └─► pubsub_link        messages and tracking notifications
+//! client ─► accept ─► (tls_acceptor) ─► pool ─► connection ─► reply_queue
+//!                                                   ├─► forward            requests for other nodes' keys
+//!                                                   ├─► replication_link   writes for replicas
+//!                                                   └─► pubsub_link        messages and tracking notifications
 //! ```
 
 pub mod accept;
 mod api_requests;
-mod connection;
+pub mod connection;
 pub mod dial;
 pub mod forward;
+pub mod pool;
 mod prefetch_batch;
 mod pubsub_link;
 mod rdb_sync;
-mod replication_link;
+pub mod replication_link;
 mod reply_queue;
 pub mod script_threads;
 pub mod tls_acceptor;

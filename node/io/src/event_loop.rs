@@ -11,10 +11,15 @@
 //! Tasks never leave their thread, and a socket belongs to the task that registered it. An event therefore schedules its
 //! task by index, without the wakers, locks and reference counts that a general runtime needs for each request. tokio's
 //! `sync` types and `select!` work here; its sockets, timers and `spawn` do not.
+//!
+//! Tasks read the time from `tokio::time::Instant`. That is the system's clock, except in the simulator, which drives the
+//! loop itself (`guest.rs`).
 
+mod guest;
 mod socket;
 mod time;
 
+pub use guest::GuestLoop;
 pub use socket::LoopSocket;
 pub use time::{Interval, sleep, sleep_until, timeout, timeout_at};
 
@@ -59,7 +64,8 @@ thread_local! {
 type ReceiveHook = Box<dyn Fn() -> usize>;
 
 struct EventLoop {
-    registry: Registry,
+    /// `None` in a [`GuestLoop`].
+    registry: Option<Registry>,
     inbox: Arc<Inbox>,
     tasks: RefCell<Tasks>,
     timers: RefCell<Timers>,
@@ -104,33 +110,26 @@ struct TaskHandle {
 /// The tasks that other threads have woken. Only the first of a batch costs a system call.
 struct Inbox {
     woken: Mutex<Vec<usize>>,
-    waker: mio::Waker,
+    /// Wakes the loop itself.
+    waker: Waker,
 }
+
+/// A waker that interrupts the wait for events.
+struct PollWaker(mio::Waker);
 
 /// Runs an event loop on this thread until `main` completes, and then drops the other tasks.
 ///
 /// A panic in `main` propagates. A panic in another task ends only that task.
 pub fn block_on(main: impl Future<Output = ()> + 'static) -> io::Result<()> {
     let mut poller = mio::Poll::new()?;
-    let inbox = Arc::new(Inbox { woken: Mutex::default(), waker: mio::Waker::new(poller.registry(), REMOTE_WAKE)? });
-    let event_loop = Rc::new(EventLoop {
-        registry: poller.registry().try_clone()?,
-        inbox,
-        tasks: RefCell::default(),
-        timers: RefCell::default(),
-        running: Cell::new(0),
-        pass_size: Cell::new(0),
-        to_unpark: RefCell::default(),
-    });
+    let waker = Arc::new(PollWaker(mio::Waker::new(poller.registry(), REMOTE_WAKE)?));
+    let event_loop = EventLoop::new(Some(poller.registry().try_clone()?), waker.into());
 
     CURRENT.set(Some(event_loop.clone()));
     spawn(main);
     let result = event_loop.run(&mut poller);
 
-    // Destructors may wake tasks and cancel timers, so they run while the loop is current and not borrowed.
-    let unfinished: Vec<_> = event_loop.tasks.borrow_mut().slab.iter_mut().map(|slot| slot.task.take()).collect();
-    drop(unfinished);
-    event_loop.unpark_all();
+    event_loop.drop_tasks();
     CURRENT.take();
     result
 }
@@ -209,6 +208,18 @@ fn with_current<T>(act: impl FnOnce(&EventLoop) -> T) -> T {
 }
 
 impl EventLoop {
+    fn new(registry: Option<Registry>, waker: Waker) -> Rc<EventLoop> {
+        Rc::new(EventLoop {
+            registry,
+            inbox: Arc::new(Inbox { woken: Mutex::default(), waker }),
+            tasks: RefCell::default(),
+            timers: RefCell::default(),
+            running: Cell::new(0),
+            pass_size: Cell::new(0),
+            to_unpark: RefCell::default(),
+        })
+    }
+
     fn run(&self, poller: &mut mio::Poll) -> io::Result<()> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut pass = Vec::new();
@@ -224,13 +235,7 @@ impl EventLoop {
             }
 
             self.dispatch(&events);
-            for _ in 0..PASSES_MAX {
-                std::mem::swap(&mut pass, &mut self.tasks.borrow_mut().ready);
-                self.pass_size.set(pass.len());
-                for index in pass.drain(..) {
-                    self.poll_task(index);
-                }
-            }
+            self.run_passes(&mut pass);
 
             if !self.to_unpark.borrow().is_empty() {
                 events_since_unpark += events.iter().count();
@@ -243,29 +248,50 @@ impl EventLoop {
         Ok(())
     }
 
+    /// Wakes the tasks that have yielded, and runs the ready ones. `pass` is an empty buffer.
+    #[inline]
+    fn run_passes(&self, pass: &mut Vec<usize>) {
+        self.wake_yielded();
+
+        for _ in 0..PASSES_MAX {
+            std::mem::swap(pass, &mut self.tasks.borrow_mut().ready);
+            self.pass_size.set(pass.len());
+            for index in pass.drain(..) {
+                self.poll_task(index);
+            }
+        }
+    }
+
+    /// Drops the unfinished tasks. Their destructors may wake tasks and cancel timers, so the loop must be current.
+    fn drop_tasks(&self) {
+        let unfinished: Vec<_> = self.tasks.borrow_mut().slab.iter_mut().map(|slot| slot.task.take()).collect();
+        drop(unfinished);
+        self.unpark_all();
+    }
+
     fn unpark_all(&self) {
         for thread in self.to_unpark.borrow_mut().drain(..) {
             thread.unpark();
         }
     }
 
-    /// Schedules the tasks that have events, followed by those that have yielded.
+    /// Schedules the tasks that have events.
     fn dispatch(&self, events: &Events) {
         let mut tasks = self.tasks.borrow_mut();
         for event in events {
             match event.token() {
-                REMOTE_WAKE => {
-                    for index in self.inbox.woken.lock().drain(..) {
-                        tasks.schedule(index);
-                    }
-                }
+                REMOTE_WAKE => self.inbox.deliver(&mut tasks),
                 Token(index) => {
                     tasks.slab[index].handle.readiness.record(event);
                     tasks.schedule(index);
                 }
             }
         }
+    }
 
+    #[inline]
+    fn wake_yielded(&self) {
+        let mut tasks = self.tasks.borrow_mut();
         if tasks.yielded.is_empty() {
             return;
         }
@@ -288,7 +314,7 @@ impl EventLoop {
         BUDGET_LEFT.set(BUDGET);
         match catch_unwind(AssertUnwindSafe(|| task.future.as_mut().poll(&mut Context::from_waker(&task.waker)))) {
             Ok(Poll::Pending) => self.tasks.borrow_mut().slab[index].task = Some(task),
-            Err(panic) if index == 0 => std::panic::resume_unwind(panic),
+            Err(panic) if index == 0 || self.registry.is_none() => std::panic::resume_unwind(panic),
             // The main task's slot stays empty, which ends the loop.
             _ if index == 0 => {}
             _ => self.tasks.borrow_mut().free.push(index),
@@ -348,9 +374,25 @@ impl Inbox {
         woken.extend(Some(index).filter(|_| last != Some(index)));
         drop(woken);
         if last.is_none() {
-            // This can fail only once the loop has ended.
-            let _ = self.waker.wake();
+            self.waker.wake_by_ref();
         }
+    }
+
+    fn deliver(&self, tasks: &mut Tasks) {
+        for index in self.woken.lock().drain(..) {
+            tasks.schedule(index);
+        }
+    }
+}
+
+impl Wake for PollWaker {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        // This can fail only once the loop has ended.
+        let _ = self.0.wake();
     }
 }
 

@@ -23,3 +23,5 @@ pub mod persist;
 pub mod state;
 pub mod sys;
 pub mod telemetry;
+
+pub use event_loop::GuestLoop;

@@ -52,7 +52,7 @@ use dcache_cluster::metadata::{Command, Metadata};
 use dcache_core::{Clock, ListenerKind};
 use dcache_node_io::data::accept::{ClientListener, accept_all};
 use dcache_node_io::data::tls_acceptor::ClientAcceptor;
-use dcache_node_io::data::{script_threads, worker};
+use dcache_node_io::data::{pool, script_threads};
 use dcache_node_io::net::tls;
 use dcache_node_io::net::tls::ListenerTls;
 use dcache_node_io::net::tls::links::LinkTls;
@@ -62,7 +62,7 @@ use dcache_node_io::net::tls::token::JoinSecret;
 use dcache_node_io::persist::Store;
 use dcache_node_io::state::admin_token::AdminToken;
 use dcache_node_io::state::api_queue::ApiRequests;
-use dcache_node_io::state::replica_links::ReplicationLinks;
+use dcache_node_io::state::replica_links::{self, ReplicationLinks};
 use dcache_node_io::state::watchdog::{Thread, Watchdog};
 use dcache_node_io::state::{
     AddressBook, Buffers, Connections, CutCounters, LinkCount, Shared, StopPhase, compression,
@@ -266,7 +266,7 @@ fn serve(
         id: me.id,
         book: address_book(&identity, me.id),
         leaving: Default::default(),
-        memory: memory::Monitor::default(),
+        memory: memory::Monitor::of_process(),
         cut: CutCounters::default(),
         host: host::Host::new(identity.dir.clone()),
         connections: Connections::default(),
@@ -295,7 +295,7 @@ fn serve(
 
     script_threads::start(&shared).context("cannot start the script threads")?;
     shared.core.process().set_system_memory(os::memory_bytes().unwrap_or(0));
-    let (pool, workers) = worker::start(&shared, config.workers, clients_max).context("cannot start the workers")?;
+    let (pool, workers) = pool::start(&shared, clients_max).context("cannot start the workers")?;
 
     let runtime = timers::Runtime::new;
     let control_runtime = runtime().context("cannot create the control runtime")?;
@@ -517,7 +517,7 @@ fn start_configured_users(users: ConfiguredUsers, cluster: &Arc<Cluster>, is_joi
 fn start_control(
     runtime: timers::Runtime,
     cluster: &Arc<Cluster>,
-    pool: worker::WorkerPool,
+    pool: pool::WorkerPool,
     peers: Option<TcpListener>,
     inputs: mpsc::UnboundedReceiver<ControlInput>,
     join: Vec<String>,
@@ -557,7 +557,7 @@ fn start_http(
 fn start_acceptor(
     cluster: &Arc<Cluster>,
     listeners: Vec<ClientListener>,
-    pool: worker::WorkerPool,
+    pool: pool::WorkerPool,
     on_accepting: fn(),
 ) -> anyhow::Result<JoinHandle<()>> {
     let cluster = cluster.clone();
@@ -601,12 +601,7 @@ fn start_memory(shared: &Arc<Shared>) -> std::io::Result<()> {
 }
 
 fn start_disk(cluster: &Arc<Cluster>) -> std::io::Result<()> {
-    let shared = Arc::downgrade(&cluster.shared);
-    cluster.shared.core.replication().write_log.on_acks(Arc::new(move || {
-        if let Some(shared) = shared.upgrade() {
-            shared.replication_links.write_queued(&shared.core);
-        }
-    }));
+    replica_links::send_log_acks(&cluster.shared);
 
     let store = cluster.shared.store.clone();
     threads::spawn("recorder", move || persist::run_recorder(&store))?;
@@ -649,7 +644,7 @@ fn start_tls_acceptor(tls: &Arc<ListenerTls>, shared: &Arc<Shared>) -> anyhow::R
 
 async fn control_thread(
     cluster: Arc<Cluster>,
-    pool: worker::WorkerPool,
+    pool: pool::WorkerPool,
     peers: Option<TcpListener>,
     inputs: mpsc::UnboundedReceiver<ControlInput>,
     join: Vec<String>,

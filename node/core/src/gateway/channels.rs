@@ -15,6 +15,7 @@
 
 use super::{PendingReply, ReplyPlan, scripts};
 use crate::node::Node;
+use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::peer::DataStatus;
 use dcache_state::clients::order::{OrderedTarget, RequestOrder};
 use std::collections::BTreeMap;
@@ -54,7 +55,7 @@ impl RefusedChannels {
         if self.refused_at.is_empty() {
             return true;
         }
-        if id & FOLLOWS == 0 {
+        if id & FOLLOWS == 0 || is_broken(Rule::RefusalsHoldBackFollowers) {
             self.refused_at.remove(&(id >> CHANNEL_SHIFT));
         }
         !self.refused_at.contains_key(&(id >> CHANNEL_SHIFT))

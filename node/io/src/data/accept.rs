@@ -3,8 +3,8 @@
 //! Cache clients keep a few long-lived connections, which `SO_REUSEPORT` would spread unevenly across cores. It would
 //! also let a second process bind the same port unnoticed. The hand-off costs nothing per request.
 
+use crate::data::pool::{WorkerPool, admit};
 use crate::data::tls_acceptor::ClientAcceptor;
-use crate::data::worker::{WorkerPool, admit};
 use crate::net::stream::Incoming;
 use crate::state::{Shared, StopPhase};
 use crate::sys::sockets::{self, Refusals};

@@ -51,8 +51,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
+use tokio::time::Instant;
 
 /// Poll interval while a client waits for buffer space.
 const BUFFER_POLL_INTERVAL: Duration = Duration::from_millis(10);

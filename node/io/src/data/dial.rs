@@ -14,6 +14,7 @@ use crate::sys::{sockets, threads};
 use dcache_protocol::FailureTimeout;
 use dcache_protocol::NodeId;
 use dcache_protocol::peer::{Addressee, Hello, LinkKind, WELCOME};
+use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
@@ -107,6 +108,12 @@ pub async fn reach(shared: &Shared, to: Option<NodeId>, address: &str) -> io::Re
     Ok((Stream::Tls(Box::new(Encrypted::new(Socket::Tokio(stream), session.into()))), link))
 }
 
+/// A worker's means of opening links to other nodes.
+pub trait Dial {
+    /// Opens a link to node `to` for the running task. Dropping the future cancels the attempt.
+    fn open(&self, to: NodeId, address: &str, kind: LinkKind) -> LocalBoxFuture<'_, io::Result<(Stream, OpenLink)>>;
+}
+
 /// A thread that opens the workers' links, so that lookups and handshakes do not delay requests.
 #[derive(Clone)]
 pub(super) struct Dialer {
@@ -121,17 +128,20 @@ impl Dialer {
         threads::spawn("dialer", move || runtime.block_on(std::future::pending()))?;
         Ok(dialer)
     }
+}
 
-    /// Opens a link for the running task. Dropping the future cancels the attempt.
-    pub async fn open(&self, to: NodeId, address: &str, kind: LinkKind) -> io::Result<(Stream, OpenLink)> {
+impl Dial for Dialer {
+    fn open(&self, to: NodeId, address: &str, kind: LinkKind) -> LocalBoxFuture<'_, io::Result<(Stream, OpenLink)>> {
         let shared = self.shared.clone();
         let address = address.to_owned();
         let mut attempt = JoinSet::new();
         attempt.spawn_on(async move { open_link(&shared, to, &address, kind).await }, &self.runtime);
 
-        let (mut stream, link) = attempt.join_next().await.expect("one task")??;
-        stream.move_to_worker()?;
-        Ok((stream, link))
+        Box::pin(async move {
+            let (mut stream, link) = attempt.join_next().await.expect("one task")??;
+            stream.move_to_worker()?;
+            Ok((stream, link))
+        })
     }
 }
 

@@ -40,9 +40,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::Interest;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// Time after a link fails during which requests fail immediately, instead of each waiting for a new connection
 /// attempt.
@@ -458,7 +459,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
     let mut timer = event_loop::Interval::new(DEADLINE_STEP);
     let mut account = BufferCharge::new(worker.shared.core.clients().memory(), 0);
 
-    let mut opening = std::pin::pin!(worker.dialer.open(to, address, LinkKind::Data));
+    let mut opening = worker.dialer.open(to, address, LinkKind::Data);
     let (mut stream, opened) = loop {
         tokio::select! {
             stream = &mut opening => break stream?,
@@ -471,7 +472,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
     };
 
     // Requests that have been reported as unconfirmed must not be delivered long after the link was abandoned.
-    crate::sys::sockets::discard_on_close(stream.stream())?;
+    stream.stream().discard_on_close()?;
 
     let has_shut_down = || worker.shared.core.view().has_shut_down(to);
     let shut_down = || io::Error::new(io::ErrorKind::ConnectionAborted, "the node has shut down");

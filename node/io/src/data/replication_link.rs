@@ -15,7 +15,6 @@ use crate::data::worker::Worker;
 use crate::event_loop;
 use crate::net::stream::Stream;
 use crate::state::replica_links::ReplicationLink;
-use crate::sys::sockets;
 use dcache_cluster::failover::Member;
 use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::peer::{LinkKind, ReplicationHello};
@@ -25,8 +24,9 @@ use dcache_replication::transfers::PROGRESS_INTERVAL;
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::{Rc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::time::Instant;
 
 /// Delay before reconnecting a failed link.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -154,7 +154,7 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
 
 async fn receive(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<()> {
     let timeout = worker.shared.failure_timeout();
-    sockets::tune_link(stream.stream(), timeout)?;
+    stream.stream().tune_link(timeout)?;
     let peer = stream.node();
 
     let mut hello = [0; ReplicationHello::BYTES];

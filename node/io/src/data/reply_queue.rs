@@ -6,6 +6,7 @@
 use crate::data::forward::OpenReply;
 use crate::data::worker::Worker;
 use crate::sys::waker::TaskNotify;
+use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_core::{Blocked, HeldRequest, Node, ReplyOutcome, Waited};
 use dcache_replication::commit_wait::{CommitWait, HeldReplies};
 use dcache_replication::reply_buffer::ReplyBuffer;
@@ -15,7 +16,7 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
+use tokio::time::Instant;
 
 /// Maximum number of pending replies per client, at which its session pauses. The limit on forwarded requests grows to
 /// this value while replies stay small.
@@ -182,6 +183,12 @@ impl Outbox {
         self.open += 1;
         self.forwarded += 1;
         self.push_entry(OutboxEntry::Open(pending_reply));
+
+        if is_broken(Rule::RepliesKeepTheirOrder)
+            && let Some(first) = self.queue.iter().position(|entry| matches!(entry, OutboxEntry::Open(_)))
+        {
+            self.queue.swap(first, self.queue.len() - 1);
+        }
     }
 
     pub fn wait(&mut self, blocked: Blocked) {

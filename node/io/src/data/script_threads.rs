@@ -71,11 +71,17 @@ fn run(shared: &Arc<Shared>, index: usize, parked: &ParkedThreads) {
     loop {
         parked.sleep(index);
         while shared.watchdog.watch_script(index, || machine.run_next()) {
-            // Any other flush is left to the worker that sends the reply.
-            if shared.core.replication().has_changed() && shared.core.replication().is_awaited() {
-                shared.replication_links.flush(&shared.core);
-            }
+            flush_if_awaited(shared);
         }
+    }
+}
+
+/// Sends a script's writes to the replicas if a client waits for them. Any other flush is left to the worker that sends
+/// the reply.
+pub fn flush_if_awaited(shared: &Shared) {
+    let replication = shared.core.replication();
+    if replication.has_changed() && replication.is_awaited() {
+        shared.replication_links.flush(&shared.core);
     }
 }
 

@@ -6,7 +6,7 @@
 //! A handshake takes about a third of a millisecond. Handshakes run on a dedicated thread, so that a burst of new
 //! clients does not delay connected ones. A worker receives the connection once it is ready for requests.
 
-use crate::data::worker::{ArrivalPermit, admit};
+use crate::data::pool::{ArrivalPermit, admit};
 use crate::net::stream::Incoming;
 use crate::net::tls::{ListenerTls, explain_handshake_error};
 use crate::state::{ConnectionCounts, Shared};

@@ -58,7 +58,8 @@ impl LoopSocket {
             let task = event_loop.tasks.borrow().slab[event_loop.running.get()].handle.clone();
             task.readiness.is_closed.store(false, Relaxed);
             let interest = Interest::READABLE | Interest::WRITABLE;
-            event_loop.registry.register(&mut SourceFd(&stream.as_raw_fd()), Token(task.index), interest)?;
+            let registry = event_loop.registry.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+            registry.register(&mut SourceFd(&stream.as_raw_fd()), Token(task.index), interest)?;
             Ok(LoopSocket { stream, task, drained_at: None, full_at: None })
         })
     }

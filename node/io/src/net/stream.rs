@@ -12,7 +12,6 @@ use dcache_protocol::NodeId;
 use rustls::Connection;
 use std::future::poll_fn;
 use std::io::{self, IoSlice, Write};
-use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
@@ -67,12 +66,10 @@ impl Stream {
 
     /// Moves the connection from its tokio runtime to the running task of a worker.
     pub(crate) fn move_to_worker(&mut self) -> io::Result<()> {
-        let socket = Socket::Worker(LoopSocket::new(self.stream().as_fd().try_clone_to_owned()?.into())?);
         match self {
-            Stream::Plain(old) => *old = socket,
-            Stream::Tls(encrypted) => encrypted.stream = socket,
+            Stream::Plain(socket) => socket.move_to_worker(),
+            Stream::Tls(encrypted) => encrypted.stream.move_to_worker(),
         }
-        Ok(())
     }
 
     fn of(socket: Socket, session: Option<Box<Connection>>) -> Stream {
@@ -90,13 +87,9 @@ impl Stream {
         }
     }
 
-    /// Returns the remote and the local address. As in Redis, both are `PATH:0` for a Unix socket.
+    /// See [`Socket::addresses`].
     pub fn addresses(&self) -> [String; 2] {
-        let socket = socket2::SockRef::from(self.stream());
-        let local = socket.local_addr().ok();
-        let path = local.as_ref().and_then(|local| Some(format!("{}:0", local.as_pathname()?.display())));
-        [socket.peer_addr().ok(), local]
-            .map(|address| path.clone().or_else(|| Some(address?.as_socket()?.to_string())).unwrap_or_default())
+        self.stream().addresses()
     }
 
     /// Returns `true` if the connection uses TLS.
@@ -239,7 +232,7 @@ impl AsyncWrite for Stream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
-            Stream::Plain(stream) => Poll::Ready(socket2::SockRef::from(&*stream).shutdown(std::net::Shutdown::Write)),
+            Stream::Plain(stream) => Poll::Ready(stream.shut_down()),
             // `close_notify` is sent when the stream is dropped.
             Stream::Tls(_) => Poll::Ready(Ok(())),
         }

@@ -11,8 +11,8 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// The admin token of this process. Only its hash is kept in memory.
-#[derive(Debug)]
+/// The admin token of this process. Only its hash is kept in memory. The default matches no text.
+#[derive(Debug, Default)]
 pub struct AdminToken {
     /// Path of the token file.
     pub path: PathBuf,

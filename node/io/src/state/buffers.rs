@@ -20,7 +20,8 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Replaces [`LARGE_BYTES`] while the buffers are crowded.
 const CROWDED_LARGE_BYTES: usize = 16 << 10;

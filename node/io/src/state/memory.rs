@@ -23,7 +23,8 @@ use dcache_core::Node;
 use heap::Heap;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Interval between memory samples.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -89,8 +90,12 @@ pub fn make_room_on_demand(shared: &Arc<Shared>) {
 }
 
 /// The monitor of the process's memory.
-#[derive(Debug, Default)]
-pub struct Monitor(Mutex<Deduction>);
+#[derive(Debug)]
+pub struct Monitor {
+    deduction: Mutex<Deduction>,
+    /// Returns the process's anonymous and file-backed resident bytes.
+    resident_bytes: fn(&Node) -> (u64, u64),
+}
 
 /// The amount that is subtracted from the engine's limit, and its inputs.
 #[derive(Debug, Default)]
@@ -104,6 +109,16 @@ struct Deduction {
 }
 
 impl Monitor {
+    /// Creates a monitor of this process.
+    pub fn of_process() -> Monitor {
+        Monitor { deduction: Mutex::default(), resident_bytes: counted_bytes }
+    }
+
+    /// Creates a monitor for a node that shares its process with others. It counts only the engine's memory.
+    pub fn of_engine() -> Monitor {
+        Monitor { deduction: Mutex::default(), resident_bytes: |core| (core.memory().0, 0) }
+    }
+
     /// Samples the process's memory and adjusts the engine's limit. Runs until the process exits.
     pub fn watch(&self, core: &Node, buffers: &Buffers) {
         let mut heap = Heap::new(core.config().memory_bytes);
@@ -117,9 +132,9 @@ impl Monitor {
                 POLL_INTERVAL
             });
 
-            let resident @ (taken, _) = counted_bytes(core);
+            let resident @ (taken, _) = (self.resident_bytes)(core);
             let (engine, limit) = core.memory();
-            let mut deduction = self.0.lock();
+            let mut deduction = self.deduction.lock();
             deduction.excess.observe(taken, engine, limit);
             deduction.burst = deduction.burst.saturating_sub(RESTORED_BYTES_MAX.min(limit / RESTORED_PART));
             deduction.update(core, buffers, resident);
@@ -145,17 +160,17 @@ impl Monitor {
         buffers.evict_stalled();
 
         let (engine, limit) = core.memory();
-        if engine + BURST_BYTES_MAX + self.0.lock().bytes > limit {
+        if engine + BURST_BYTES_MAX + self.deduction.lock().bytes > limit {
             let resident = match are_clients_greedy(core, buffers) {
                 true => self.resident_after_trim(core, buffers),
-                false => counted_bytes(core),
+                false => (self.resident_bytes)(core),
             };
-            self.0.lock().update(core, buffers, resident);
+            self.deduction.lock().update(core, buffers, resident);
             // A gateway's buffers can grow without a write of its own.
             if core.trim_step() && spare_bytes(resident, limit) < 2 * HEADROOM_BYTES {
                 // Eviction has fallen behind. Catch up before receiving more, and release the freed pages.
                 let _ = (1..URGENT_TRIM_STEPS).all(|_| core.trim_step());
-                core.engine().set_outside_bytes(self.0.lock().bytes);
+                core.engine().set_outside_bytes(self.deduction.lock().bytes);
             }
         }
         (limit / RECEIVED_PART).max(RECEIVED_BYTES_MIN) as usize
@@ -163,7 +178,7 @@ impl Monitor {
 
     /// Takes a sample for a client with unread replies, unless one was just taken. Replies grow without much being received.
     pub fn check_stalled(&self, core: &Node, buffers: &Buffers) {
-        let mut deduction = self.0.lock();
+        let mut deduction = self.deduction.lock();
         if deduction.stalled_sample_at.is_some_and(|at| at.elapsed() < STALLED_SAMPLE_INTERVAL) {
             return;
         }
@@ -184,7 +199,7 @@ impl Monitor {
 
         let excess = memory.reserved().saturating_sub(memory.limit_max() / 4) as u64;
         let (taken, code) = self.resident_after_trim(core, buffers);
-        let mut deduction = self.0.lock();
+        let mut deduction = self.deduction.lock();
         let burst_before = deduction.burst;
         deduction.burst = burst_before.max(excess);
         deduction.update(core, buffers, (taken + bytes, code));
@@ -196,7 +211,7 @@ impl Monitor {
         let can_free_more = (0..steps).all(|_| core.trim_step() || (!has_room() && core.compact_step()));
         let fits = can_free_more || has_room();
 
-        let mut deduction = self.0.lock();
+        let mut deduction = self.deduction.lock();
         if !fits {
             deduction.burst = burst_before;
             deduction.update(core, buffers, (taken, code));
@@ -211,20 +226,20 @@ impl Monitor {
     /// thread has its own, so a script or transaction on another thread cannot reuse it.
     fn resident_after_trim(&self, core: &Node, buffers: &Buffers) -> (u64, u64) {
         let (engine, limit) = core.memory();
-        let resident = counted_bytes(core);
+        let resident = (self.resident_bytes)(core);
         let has_free_heap = resident.0 > engine + buffers.held() + ALLOWED_BYTES;
         if !has_free_heap || spare_bytes(resident, limit) > 2 * HEADROOM_BYTES {
             return resident;
         }
 
         let began = Instant::now();
-        if self.0.lock().next_trim_at.is_some_and(|at| began < at) {
+        if self.deduction.lock().next_trim_at.is_some_and(|at| began < at) {
             return resident;
         }
 
         heap::release_freed_blocks();
-        self.0.lock().next_trim_at = Some(began + began.elapsed() * TRIM_TIME_PART);
-        counted_bytes(core)
+        self.deduction.lock().next_trim_at = Some(began + began.elapsed() * TRIM_TIME_PART);
+        (self.resident_bytes)(core)
     }
 }
 

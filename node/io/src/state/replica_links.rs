@@ -2,6 +2,7 @@
 //!
 //! The tasks that connect the links and finish partial writes are in `data/replication_link.rs`.
 
+use super::Shared;
 use super::zone_traffic::PeerBytes;
 use crate::net::stream::Stream;
 use dcache_replication::queue::{ReplicationQueue, StreamId, empty};
@@ -35,6 +36,17 @@ pub(crate) struct Carrier {
     /// Number of bytes of `unsent` that have already been written.
     pub sent: usize,
     pub traffic: Arc<PeerBytes>,
+}
+
+/// Makes the write log's threads send the acknowledgements that have waited for them.
+pub fn send_log_acks(shared: &Arc<Shared>) {
+    let weak = Arc::downgrade(shared);
+
+    shared.core.replication().write_log.on_acks(Arc::new(move || {
+        if let Some(shared) = weak.upgrade() {
+            shared.replication_links.write_queued(&shared.core);
+        }
+    }));
 }
 
 impl ReplicationLinks {

@@ -122,11 +122,6 @@ pub fn tune_link(stream: &impl std::os::fd::AsFd, timeout: FailureTimeout) -> io
     socket.set_tcp_keepalive(&keepalive)
 }
 
-/// Makes the kernel drop unacknowledged data when the connection is closed, instead of retransmitting it.
-pub fn discard_on_close(stream: &impl std::os::fd::AsFd) -> io::Result<()> {
-    socket2::SockRef::from(stream).set_linger(Some(Duration::ZERO))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

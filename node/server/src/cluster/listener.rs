@@ -21,8 +21,8 @@
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{CALLS_MAX, CONTROL_FRAME_BYTES_MAX, Call, IDENTIFY_ID, Response, read_frame, write_frame};
 use crate::cluster::{catch_up, enroll};
+use dcache_node_io::data::pool::{Arrival, WorkerPool};
 use dcache_node_io::data::tls_acceptor::is_encrypted;
-use dcache_node_io::data::worker::{Arrival, WorkerPool};
 use dcache_node_io::net::stream::{Incoming, Stream};
 use dcache_node_io::net::tls::links::peer_of;
 use dcache_node_io::net::tls::secret::SERVER_NAME;
@@ -342,7 +342,7 @@ async fn serve_calls(
     mut stop: watch::Receiver<dcache_node_io::state::StopPhase>,
 ) -> io::Result<()> {
     let stream = Stream::new(incoming)?;
-    sockets::tune_link(stream.stream(), cluster.shared.failure_timeout())?;
+    stream.stream().tune_link(cluster.shared.failure_timeout())?;
     let peer = stream.node();
     let (mut reader, mut writer) = tokio::io::split(stream);
 

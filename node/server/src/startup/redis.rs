@@ -18,7 +18,7 @@ use crate::config::redis::{RECORD_FILE, RedisConfig};
 use anyhow::{Context as _, anyhow};
 use dcache_cluster::metadata::users::{UserRules, Users, find};
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
-use dcache_node_io::data::worker::{Arrival, WorkerPool};
+use dcache_node_io::data::pool::{Arrival, WorkerPool};
 use dcache_node_io::net::stream::Incoming;
 use dcache_node_io::sys::{process, threads};
 use dcache_node_io::telemetry;

@@ -3,14 +3,11 @@
 use super::overflow::Overflow;
 use super::{BUFFER_POLL_INTERVAL, Connection, ConnectionEvent, NextWait, OVERFLOW_AFTER, WRITE_STALL_OVER_BOUND};
 use crate::event_loop::timeout;
-use crate::sys::os;
-use socket2::SockRef;
 use std::future::poll_fn;
 use std::io;
-use std::mem::MaybeUninit;
-use std::net::Shutdown;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Time allowed for a client to read its remaining replies during shutdown.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,13 +27,13 @@ impl Connection {
             && self.input.is_empty()
             && !self.session.has_unfinished_work()
             && !self.session.is_in_transaction();
-        if !is_between_requests || os::set_cork(&SockRef::from(self.stream.stream()), true).is_err() {
+        if !is_between_requests || self.stream.stream().set_cork(true).is_err() {
             return self.write();
         }
         self.write()?;
-        let socket = SockRef::from(self.stream.stream());
+        let socket = self.stream.stream();
         self.outbox.is_cut |= self.outbox.is_empty();
-        if self.outbox.is_empty() { socket.shutdown(Shutdown::Write) } else { os::set_cork(&socket, false) }
+        if self.outbox.is_empty() { socket.shut_down() } else { socket.set_cork(false) }
     }
 
     /// Runs the requests that were received from a client that has gone, and discards their replies.
@@ -149,8 +146,7 @@ impl Connection {
 
     /// Returns whether the socket has unread bytes, or the rest of a request is probably on its way.
     fn expects_input(&self) -> bool {
-        let socket = SockRef::from(self.stream.stream());
-        let has_unread_bytes = socket.peek(&mut [MaybeUninit::uninit()]).is_ok_and(|length| length > 0);
+        let has_unread_bytes = self.stream.stream().unread_bytes().is_ok_and(|length| length > 0);
         let is_within_request = !self.input.is_empty() && self.read_at.elapsed() < OVERFLOW_AFTER;
 
         !self.is_at_end && (has_unread_bytes || is_within_request)

@@ -6,7 +6,7 @@ use super::{Connection, NextWait};
 use crate::state::buffers::Need;
 use dcache_core::session::{LARGE_BYTES, ReplySize};
 use std::io;
-use std::time::Instant;
+use tokio::time::Instant;
 
 /// Size of a read while the buffers are crowded. The rest of a client's input stays in its socket.
 pub(super) const CROWDED_READ_BYTES: usize = 2 << 10;
@@ -49,7 +49,7 @@ impl Connection {
 
         missing > 0
             && self.input_needed <= LARGE_BYTES
-            && rustix::io::ioctl_fionread(self.stream.stream()).is_ok_and(|ready| ready >= missing as u64)
+            && self.stream.stream().unread_bytes().is_ok_and(|ready| ready >= missing)
     }
 
     fn missing_bytes(&self) -> usize {
@@ -121,7 +121,7 @@ impl Connection {
     /// is free, which takes a slow reader a long time.
     fn has_resumed(&mut self) -> io::Result<bool> {
         if !self.is_waiting {
-            return Ok(rustix::io::ioctl_fionread(self.stream.stream())? > 0);
+            return Ok(self.stream.stream().unread_bytes()? > 0);
         }
 
         let before = self.progress_at;

@@ -21,9 +21,10 @@ use std::collections::{HashSet, VecDeque};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::Interest;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// Limit on the bytes of unsent replies, and on the bytes of queued requests. Above it, no more requests are read from
 /// the peer. A small node has a lower limit for replies.
@@ -42,7 +43,7 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
 }
 
 async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<()> {
-    crate::sys::sockets::tune_link(stream.stream(), worker.shared.failure_timeout())?;
+    stream.stream().tune_link(worker.shared.failure_timeout())?;
     let peer = stream.node();
     let mut input = Frames::default();
     let settled = Arc::new(Notify::new());

@@ -128,14 +128,23 @@ impl LinkTls {
         let stored: LinksFile = stored.map_err(|error| unusable("links.json", error.to_string()))?.unwrap_or_default();
         let proof = stored.proof().map_err(|why| unusable("links.json", why))?;
 
-        let mode = LinkMode::of(&stored);
+        LinkTls::with_state(dir, me, LinksState { stored, keys, proof })
+    }
+
+    /// Creates the state of a node that has no keys yet, without reading `data_dir`.
+    pub fn new(data_dir: &Path, me: NodeId) -> Result<LinkTls, ConfigError> {
+        LinkTls::with_state(data_dir.join("tls"), me, LinksState::default())
+    }
+
+    fn with_state(dir: PathBuf, me: NodeId, state: LinksState) -> Result<LinkTls, ConfigError> {
+        let mode = LinkMode::of(&state.stored);
         let receiver = Receiver::new().map_err(ConfigError::failed)?;
         Ok(LinkTls {
             dir,
             me,
             receiver,
             writing: Mutex::new(()),
-            state: RwLock::new(LinksState { stored, keys, proof }),
+            state: RwLock::new(state),
             mode: watch::channel(mode).0,
             plain: AtomicU64::new(0),
             encrypted: AtomicU64::new(0),
