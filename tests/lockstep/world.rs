@@ -13,6 +13,5 @@ pub struct Layout {
     pub partitions: u16,
     pub replicas: u8,
     pub rebuild_after_ms: u64,
-    pub has_disks: bool,
     pub namespaces: Vec<NamespaceSpec>,
 }

@@ -1,16 +1,13 @@
 //! Simulated clients. Each has a connection to one node's gateway, sends one request at a time, and records the
 //! replies.
 
+use crate::connection::Connection;
 use crate::net::{MS, now};
-use crate::process::{Process, Signal};
 use crate::world::{CALM_FROM, END, MAX_STALENESS, World};
-use dcache_core::{ListenerKind, Session};
-use dcache_protocol::resp::parse::Limits;
-use dcache_protocol::resp::value::{Value, encode_request, parse_value};
 use dcache_sim::linearizable::{Kind, Operation};
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 pub const CLIENTS: usize = 6;
 /// The number of keys in the strong namespace. The last `TTL_KEYS` of them are written with a TTL.
@@ -31,99 +28,6 @@ pub fn all_keys() -> Vec<String> {
     let any = (0..ANY_KEYS).map(|number| format!("a:{number}"));
     let uncopied = (0..UNCOPIED_KEYS).map(|number| format!("u:{number}"));
     (0..STRONG_KEYS).map(strong_key).chain(eventual).chain(any).chain(uncopied).collect()
-}
-
-/// A connection to one node.
-pub struct Connection {
-    pub process: Rc<Process>,
-    session: Session,
-    woken: Signal,
-    is_closed: bool,
-    /// The encoded push messages that preceded the reply of a blocked request.
-    pub early_pushes: Vec<u8>,
-}
-
-impl Connection {
-    /// Opens a session that gets `-TIMEOUT` for every unknown outcome, so that a missing reply always means a fault.
-    pub fn open(process: Rc<Process>) -> Connection {
-        let woken = Signal::default();
-        let session = process.with(|core| Session::of_node(core, 0, woken.waker()));
-        Connection { process, session, woken, is_closed: false, early_pushes: Vec::new() }
-    }
-
-    /// Opens a connection to one of the ports for clients.
-    pub fn open_port(process: Rc<Process>, kind: ListenerKind) -> Connection {
-        let woken = Signal::default();
-        let session =
-            process.with(|core| Session::new(core, kind, 0, "client:1".into(), "node:1".into(), woken.waker()));
-        Connection { process, session, woken, is_closed: false, early_pushes: Vec::new() }
-    }
-
-    /// Sends a request. Returns `None` if no reply arrived, after which the connection is unusable.
-    pub async fn request(&mut self, world: &Rc<World>, args: &[&str], time_limit: Duration) -> Option<String> {
-        let mut request = Vec::new();
-        encode_request(&args.iter().map(|arg| arg.as_bytes()).collect::<Vec<_>>(), &mut request);
-        self.send(world, &request, time_limit).await
-    }
-
-    /// Like [`Connection::request`], for several requests that are sent at once. Adds them to the trace.
-    pub async fn pipeline(
-        &mut self,
-        world: &Rc<World>,
-        requests: &[Vec<&str>],
-        time_limit: Duration,
-    ) -> Option<Vec<Value>> {
-        let (mut input, began) = (Vec::new(), now());
-        requests.iter().for_each(|args| encode_request(args, &mut input));
-        let output = self.send(world, &input, time_limit).await;
-        world.note(&format!("at node {} since {began:?}: {requests:?} {output:?}", self.process.index));
-        let (mut rest, mut replies) = (output.as_ref()?.as_bytes(), Vec::new());
-        while let Ok(Some((reply, length))) = parse_value(rest, &Limits::default()) {
-            replies.push(reply);
-            rest = &rest[length..];
-        }
-        if replies.len() != requests.len() || !rest.is_empty() {
-            world.violate(format!("malformed replies to {requests:?}: {output:?}"));
-            return None;
-        }
-        Some(replies)
-    }
-
-    async fn send(&mut self, world: &Rc<World>, input: &[u8], time_limit: Duration) -> Option<String> {
-        let output = self.exchange(world, input, time_limit).await?;
-        Some(String::from_utf8_lossy(&output).into_owned())
-    }
-
-    /// Sends encoded requests and returns the encoded replies. Returns `None` if the connection closes first.
-    pub async fn exchange(&mut self, world: &Rc<World>, input: &[u8], time_limit: Duration) -> Option<Vec<u8>> {
-        if self.is_closed {
-            return None;
-        }
-
-        let respond = self.process.respond(world, &mut self.session, &self.woken, input, &mut self.early_pushes);
-        let output = timeout(time_limit, self.process.while_alive(respond)).await.ok().flatten().flatten();
-        if output.is_none() {
-            self.close();
-        }
-        output
-    }
-
-    /// Returns the encoded push messages that have arrived since the last call.
-    pub fn take_pushes(&mut self) -> Vec<u8> {
-        let mut out = std::mem::take(&mut self.early_pushes);
-        out.extend(self.process.take_pushes(&mut self.session));
-        out
-    }
-
-    /// Closes the connection. As on a real node, a request that waits for its keys leaves their queues.
-    pub fn close(&mut self) {
-        self.is_closed = true;
-        self.process.with(|_| self.session.close());
-    }
-
-    pub fn is_closed(&self) -> bool {
-        self.is_closed || !self.process.is_alive.get() || self.session.is_killed() || self.session.is_ending()
-    }
 }
 
 /// Runs one client until the faults stop.
@@ -162,11 +66,9 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize, is_s
     let ttl = world.random(50..800).to_string();
     let (known, at) = (world.acknowledged(&key), connection.process.index);
     let reply = match value {
-        Some(value) if has_ttl => {
-            connection.request(world, &["SET", &key, &value.to_string(), "PX", &ttl], timeout).await
-        }
-        Some(value) => connection.request(world, &["SET", &key, &value.to_string()], timeout).await,
-        None => connection.request(world, &["GET", &key], timeout).await,
+        Some(value) if has_ttl => connection.request(&["SET", &key, &value.to_string(), "PX", &ttl], timeout).await,
+        Some(value) => connection.request(&["SET", &key, &value.to_string()], timeout).await,
+        None => connection.request(&["GET", &key], timeout).await,
     };
     let end = micros(now());
     world.note(&format!("{number} at node {at} {key} {value:?} {reply:?} since {begin}"));
@@ -211,8 +113,8 @@ async fn any_replica(world: &Rc<World>, connection: &mut Connection, number: usi
     let value = (world.random(0..3) == 0).then(|| world.next_value());
     let (begin, term, at) = (micros(now()), world.term_of(&key), connection.process.index);
     let reply = match value {
-        Some(value) => connection.request(world, &["SET", &key, &value.to_string()], timeout).await,
-        None => connection.request(world, &["GET", &key], timeout).await,
+        Some(value) => connection.request(&["SET", &key, &value.to_string()], timeout).await,
+        None => connection.request(&["GET", &key], timeout).await,
     };
     let end = micros(now());
     world.note(&format!("{number} at node {at} {key} {value:?} {reply:?} since {begin}"));
@@ -248,7 +150,7 @@ pub async fn check_calm(world: Rc<World>) {
         let (writer, reader) = (turn % connections.len(), (turn + 1) % connections.len());
         let value = world.next_value().to_string();
         let left = END.saturating_sub(now());
-        let reply = connections[writer].request(&world, &["SET", &key, &value], left).await;
+        let reply = connections[writer].request(&["SET", &key, &value], left).await;
         if reply.as_deref() != Some("+OK\r\n") {
             return world.violate(format!("{key} cannot be written after the faults have stopped: {reply:?}"));
         }
@@ -256,14 +158,14 @@ pub async fn check_calm(world: Rc<World>) {
             // A replica may lag by up to `MAX_STALENESS`.
             sleep(MAX_STALENESS * 2).await;
         }
-        let reply = connections[reader].request(&world, &["GET", &key], left).await;
+        let reply = connections[reader].request(&["GET", &key], left).await;
         if reply != Some(format!("${}\r\n{value}\r\n", value.len())) {
             return world.violate(format!("{key} has the wrong value after the faults have stopped: {reply:?}"));
         }
     }
     // An expired key must be removed from all replicas.
     let (key, left) = (strong_key(STRONG_KEYS - 1), END.saturating_sub(now()));
-    let reply = connections[0].request(&world, &["SET", &key, "0", "PX", "20"], left).await;
+    let reply = connections[0].request(&["SET", &key, "0", "PX", "20"], left).await;
     if reply.as_deref() != Some("+OK\r\n") {
         return world.violate(format!("{key} cannot be written with a TTL: {reply:?}"));
     }

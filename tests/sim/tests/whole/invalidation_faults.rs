@@ -4,7 +4,7 @@
 //! or killed just as the write is invalidated. There is only one client, so any value that it reads afterwards is
 //! stale.
 
-use crate::client::Connection;
+use crate::connection::Connection;
 use crate::net::{MS, now};
 use crate::world::{CALM_FROM, World, cut, start_after};
 use dcache_protocol::slot_of;
@@ -24,7 +24,7 @@ pub async fn run(world: Rc<World>) {
 }
 
 async fn request(world: &Rc<World>, node: usize, args: &[&str]) -> Option<String> {
-    let reply = Connection::open(world.process(node)?).request(world, args, MS * 5000).await;
+    let reply = Connection::open(world.process(node)?).request(args, MS * 5000).await;
     world.note(&format!("{args:?} at node {node}: {reply:?}"));
     reply
 }

@@ -1,4 +1,4 @@
-//! The simulator of whole nodes: the real engine, sessions, replication, heartbeats, control machine, persistence and
+//! The simulator of whole nodes: the real engine, workers, replication, heartbeats, control machine, persistence and
 //! openraft under seeded faults. `../replication` explores the interleavings of a single partition more densely.
 //!
 //! `cargo test --workspace --test whole` runs a few seeds. The sweeps: `cargo sweeps`.
@@ -10,28 +10,33 @@ mod audit;
 #[cfg(feature = "sweeps")]
 mod backfills;
 mod client;
+mod connection;
+mod counters;
 mod full_nodes;
 mod invalidation_faults;
 mod ledger;
+mod links;
 mod mixed;
 mod net;
 mod operator;
 mod persistence;
 mod process;
-mod requests;
 mod restarts;
 mod runs;
 mod script_threads;
 #[cfg(feature = "sweeps")]
 mod settings;
 mod single_server;
+mod socket;
 mod staleness;
 mod steps;
 #[cfg(feature = "sweeps")]
 mod sweeps;
 mod tags;
+mod taps;
 mod transfers;
 mod volume;
+mod worker;
 mod world;
 mod zone_reads;
 

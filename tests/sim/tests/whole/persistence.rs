@@ -17,12 +17,11 @@ use tokio::time::{sleep, timeout};
 
 /// Runs the disk thread.
 pub async fn run_disk(process: Rc<Process>, world: Rc<World>) {
-    let Some(store) = &process.store else { return };
+    let store = &process.store;
     loop {
         sleep(MS * 100).await;
         world.net.awake(process.index).await;
         let command = process.with(|core| store.step(&core.view().metadata));
-        process.flush();
         if let Some(command) = command {
             process.propose(&world, command).await;
         }
@@ -31,7 +30,7 @@ pub async fn run_disk(process: Rc<Process>, world: Rc<World>) {
 
 /// Runs the recorder thread, on a disk that is often slower than the network.
 pub async fn run_recorder(process: Rc<Process>, world: Rc<World>) {
-    let Some(store) = &process.store else { return };
+    let store = &process.store;
     let has_work = Arc::new(Notify::new());
     let notify = has_work.clone();
     store.on_recorder_work(Arc::new(move || notify.notify_one()));
@@ -45,7 +44,7 @@ pub async fn run_recorder(process: Rc<Process>, world: Rc<World>) {
 
 /// Runs the `log` thread.
 pub async fn run_log(process: Rc<Process>, world: Rc<World>) {
-    let Some(store) = &process.store else { return };
+    let store = &process.store;
     let log = &process.core.replication().write_log;
     let has_records = Signal::default();
     log.on_records(has_records.waker());
@@ -58,7 +57,6 @@ pub async fn run_log(process: Rc<Process>, world: Rc<World>) {
 
         await_disk(&process, &world).await;
         process.with(|_| store.append_to_log());
-        process.flush();
 
         if log.is_sync_awaited() {
             process.sync_due.notify();
@@ -68,7 +66,7 @@ pub async fn run_log(process: Rc<Process>, world: Rc<World>) {
 
 /// Runs the `log-sync` thread.
 pub async fn run_log_sync(process: Rc<Process>, world: Rc<World>) {
-    let Some(store) = &process.store else { return };
+    let store = &process.store;
     process.core.replication().write_log.on_sync_needed(process.sync_due.waker());
 
     loop {
@@ -77,12 +75,10 @@ pub async fn run_log_sync(process: Rc<Process>, world: Rc<World>) {
         if process.core.replication().write_log.is_sync_awaited() {
             world.net.awake(process.index).await;
             process.with(|_| store.append_to_log());
-            process.flush();
         }
 
         await_disk(&process, &world).await;
         process.with(|_| store.sync_log());
-        process.flush();
     }
 }
 
@@ -124,7 +120,7 @@ pub async fn decide_recoveries(process: Rc<Process>, world: Rc<World>) {
                 let to = world.index_of(node.id)?;
                 world.net.carry(process.index, to).await.then_some(())?;
                 let there = world.process(to).filter(|there| there.record.incarnation == node.incarnation)?;
-                let files = there.with(|_| there.store.as_ref()?.report())?;
+                let files = there.with(|_| there.store.report())?;
                 world.net.carry(to, process.index).await.then_some((there.member(), files))
             })
         });
@@ -143,12 +139,12 @@ pub async fn stop(world: &Rc<World>, index: usize) {
     world.note(&format!("node {index} stops"));
     // Without a quorum, the node stops without a switchover.
     let _ = timeout(MS * 900, leave(&process, world)).await;
+    process.while_alive(process.worker.stop()).await;
     end_rounds(&process).await;
-    world.crash(index);
-    if let Some(store) = &process.store {
-        let saved = process.with(|core| store.write_last(&core.view().metadata, Duration::from_secs(3600)));
-        world.note(&format!("node {index} has stopped: {saved:?}"));
-    }
+    world.end_process(index, false);
+
+    let saved = process.with(|core| process.store.write_last(&core.view().metadata, Duration::from_secs(3600)));
+    world.note(&format!("node {index} has stopped: {saved:?}"));
 }
 
 async fn leave(process: &Rc<Process>, world: &Rc<World>) {

@@ -1,6 +1,6 @@
 //! One run of a node's process.
 //!
-//! The engine, sessions, replication, heartbeats, control machine and metadata log are production code. Tasks and the
+//! The engine, the worker, replication, heartbeats, control machine and metadata log are production code. Tasks and the
 //! simulated network replace the threads and sockets that connect them in a real node.
 //!
 //! A paused process neither sends nor receives messages, and its state machines are not stepped. openraft's own timers
@@ -9,9 +9,9 @@
 use crate::mixed::features::Feature;
 use crate::net::{self, MS, NodeClock, now};
 use crate::persistence::{decide_recoveries, run_disk, run_log, run_log_sync, run_recorder};
-use crate::requests::drive_rounds;
-use crate::script_threads::{self, OUTSIDE};
+use crate::script_threads;
 use crate::volume::{DATA_DIR, Mount};
+use crate::worker::{self, WorkerThread};
 use crate::world::{CLUSTER_ID, World};
 use dcache_cluster::control::{ControlInput, ControlMachine, ControlOutput};
 use dcache_cluster::failover::Member;
@@ -19,14 +19,11 @@ use dcache_cluster::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm}
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::operation::{Operations, Pressure};
 use dcache_cluster::repair::{Repair, Task};
-use dcache_cluster::replication::Body;
-use dcache_core::script::LuaVm;
 use dcache_core::{Clock, Config, Node};
 use dcache_node_io::persist::Store;
+use dcache_node_io::state::Shared;
 use dcache_node_raft::{LogDirectory, LogOptions, MetadataLog, ProposeError, Transport, TransportError};
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
-use dcache_replication::queue::StreamId;
-use dcache_replication::{decode_frame, effect};
 use dcache_state::clients::Wake;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -43,10 +40,13 @@ pub struct Process {
     pub core: Arc<Node>,
     pub log: MetadataLog,
     clock: Rc<Cell<NodeClock>>,
-    /// The persistent store, in the scenario that has one.
-    pub store: Option<Arc<Store>>,
+    pub shared: Arc<Shared>,
+    pub worker: WorkerThread,
+    pub store: Arc<Store>,
     pub is_alive: Cell<bool>,
     death: Notify,
+    /// Set if the process has died together with its host's network.
+    pub is_host_offline: Cell<bool>,
     /// Set during a graceful shutdown, once the process no longer renews its lease.
     pub is_leaving: Cell<bool>,
     beats: RefCell<Heartbeats>,
@@ -55,12 +55,6 @@ pub struct Process {
     pending: RefCell<BTreeMap<u64, oneshot::Sender<Option<Epoch>>>>,
     next_request_id: Cell<u64>,
     is_proposing: Cell<bool>,
-    /// The streams to each node.
-    links: Vec<Vec<Link>>,
-    flush_due: Signal,
-    is_flush_scheduled: Cell<bool>,
-    /// The worker's machine for short scripts.
-    pub machine: RefCell<LuaVm>,
     /// Notified when a script thread may be able to continue.
     pub scripts_due: Signal,
     /// Notified when a reply waits for a sync of the write log.
@@ -85,13 +79,6 @@ impl Signal {
     pub async fn wait(&self) {
         self.0.notified().await;
     }
-}
-
-/// The state of one replication stream.
-#[derive(Default)]
-struct Link {
-    is_connected: Cell<bool>,
-    is_filled: Notify,
 }
 
 /// A metadata log request, and the channel for its response.
@@ -150,11 +137,9 @@ impl Process {
         };
         let core = Arc::new(Node::new(config, metadata.clone()));
         core.set_failure_timeout(world.setting.failure_timeout);
-        let store = world.layout.has_disks.then(|| {
-            let opened =
-                Store::open_on(Mount::attach(&world.volume(index)), core.clone(), DATA_DIR.as_ref(), CLUSTER_ID, &[]);
-            opened.expect("a disk accepts writes when a process starts")
-        });
+        let disk = Mount::attach(&world.volume(index));
+        let store = Store::open_on(disk, core.clone(), DATA_DIR.as_ref(), CLUSTER_ID, &[]);
+        let store = store.expect("a disk accepts writes when a process starts");
         let (rpcs, mut outgoing) = mpsc::unbounded_channel::<Rpc>();
         let options = LogOptions {
             id: record.id,
@@ -165,11 +150,13 @@ impl Process {
             failure_timeout: world.setting.failure_timeout,
         };
         let log = MetadataLog::open(options).await.expect("the disk keeps what it acknowledged");
+
+        net::use_clock(clock.get());
+        let worker = WorkerThread::new(world, index, core.clone(), store.clone());
         let process = Rc::new(Process {
             index,
-            flush_due: Signal::default(),
-            is_flush_scheduled: Cell::new(false),
-            machine: RefCell::new(LuaVm::of_worker(&core, 0, OUTSIDE)),
+            shared: worker.shared().clone(),
+            worker,
             scripts_due: Signal::default(),
             sync_due: Signal::default(),
             core,
@@ -178,13 +165,13 @@ impl Process {
             store,
             is_alive: Cell::new(true),
             death: Notify::new(),
+            is_host_offline: Cell::new(false),
             is_leaving: Cell::new(false),
             beats: RefCell::new(Heartbeats::new(record.clone(), metadata.clone())),
             control: RefCell::new(ControlMachine::new(metadata)),
             pending: RefCell::default(),
             next_request_id: Cell::new(0),
             is_proposing: Cell::new(false),
-            links: world.nodes().map(|_| (0..streams).map(|_| Link::default()).collect()).collect(),
             world: Rc::downgrade(world),
             record,
         });
@@ -195,41 +182,27 @@ impl Process {
             drop(world);
         });
         process.task(|process, _| follow_log(process));
-        process.task(send_interests);
-        process.task(flush_when_due);
-        process.task(drive_rounds);
+        process.task(worker::give_turns);
         process.task(script_threads::run);
         process.task(|process, world| async move {
             loop {
                 sleep(MS * 10).await;
                 world.net.awake(process.index).await;
-                process.with(|core| _ = core.maintain(0, 1));
                 world.probes.borrow_mut().on_tick(&world, &process);
-                if world.setting.runs_rounds() {
-                    process.scripts_due.notify();
-                }
                 if !process.is_leaving.get() {
                     process.beat(Input::Tick { is_fit: true });
                 }
-                process.flush();
                 process.propose_changes();
             }
         });
         process.task(repair_loop);
         process.task(operate);
-        if process.store.is_some() {
-            process.task(run_disk);
-            process.task(run_recorder);
-            process.task(decide_recoveries);
-        }
+        process.task(run_disk);
+        process.task(run_recorder);
+        process.task(decide_recoveries);
         if world.layout.has_write_log() {
             process.task(run_log);
             process.task(run_log_sync);
-        }
-        for other in world.nodes().filter(|other| *other != index) {
-            for stream in 0..streams {
-                process.task(move |process, world| run_replication_link(process, world, other, stream));
-            }
         }
         process
     }
@@ -271,6 +244,7 @@ impl Process {
     pub fn kill(&self) {
         self.is_alive.set(false);
         self.death.notify_waiters();
+        self.with(|_| self.worker.kill());
     }
 
     async fn died(&self) {
@@ -288,26 +262,9 @@ impl Process {
         Member { node: self.record.id, incarnation: self.record.incarnation }
     }
 
-    /// Schedules a flush for the time at which it is due, as a worker does after it has run requests.
-    pub fn schedule_flush(&self) {
-        let replication = self.core.replication();
-        if replication.has_changed() && (!self.is_flush_scheduled.replace(true) || replication.is_awaited()) {
-            self.flush_due.notify();
-        }
-    }
-
-    /// Flushes the partitions' outgoing replication messages to the links.
+    /// Writes the partitions' outgoing replication messages to the links.
     pub fn flush(&self) {
-        self.with(|core| core.replication().flush());
-        self.send_queued();
-    }
-
-    fn send_queued(&self) {
-        let Some(world) = self.world.upgrade() else { return };
-        for (stream, queue) in self.core.replication().queues.filled() {
-            let Some(link) = world.index_of(stream.node).map(|to| &self.links[to][stream.index]) else { continue };
-            if link.is_connected.get() { link.is_filled.notify_one() } else { queue.clear() }
-        }
+        self.with(|core| self.shared.replication_links.flush(core));
     }
 
     pub fn beat(self: &Rc<Self>, input: Input) {
@@ -342,8 +299,10 @@ impl Process {
             if let ControlOutput::Publish { metadata, leader } = output {
                 self.trace_changes(&metadata);
                 self.with(|core| core.publish(metadata.clone(), leader));
+
+                let others = metadata.nodes.values().filter(|node| node.id != self.record.id);
+                self.shared.book.follow(others.map(|node| (node.id, &node.addresses)));
                 self.beat(Input::Committed(metadata));
-                self.flush();
             }
         }
     }
@@ -404,36 +363,6 @@ impl Process {
             sleep(MS * 20).await;
         }
         false
-    }
-}
-
-/// Sends new log entries to the replicas, at the pace that the node allows.
-async fn flush_when_due(process: Rc<Process>, world: Rc<World>) {
-    loop {
-        process.flush_due.wait().await;
-        let delay = process.with(|core| core.replication().until_flush());
-        if !delay.is_zero() {
-            // The wait ends early if a client starts to wait for the replicas.
-            let _ = timeout(delay, process.flush_due.wait()).await;
-        }
-        world.net.awake(process.index).await;
-        process.is_flush_scheduled.set(false);
-        process.flush();
-    }
-}
-
-/// Sends the other nodes this node's client interests, with one request in flight to each.
-async fn send_interests(process: Rc<Process>, world: Rc<World>) {
-    loop {
-        sleep(MS * 5).await;
-        world.net.awake(process.index).await;
-        for sub_request in process.with(|core| core.interest_requests()) {
-            process.task(|process, world| async move {
-                let to = sub_request.to;
-                let reply = process.forward(&world, sub_request, 0, world.setting.failure_timeout.forward()).await;
-                process.with(|core| core.on_interests_reply(to, &reply));
-            });
-        }
     }
 }
 
@@ -565,81 +494,4 @@ async fn operate(process: Rc<Process>, world: Rc<World>) {
             let _ = process.log.propose(command, Duration::from_secs(1)).await;
         }
     }
-}
-
-/// Runs a replication link to another node: an ordered stream that can break.
-async fn run_replication_link(process: Rc<Process>, world: Rc<World>, to: usize, index: usize) {
-    let link = &process.links[to][index];
-    loop {
-        let queue = process.core.replication().queues.of_stream(StreamId { node: world.id_of(to), index });
-        link.is_connected.set(false);
-        queue.clear();
-        sleep(MS * 50).await;
-        let Some(there) = world.process(to) else { continue };
-        if !world.net.carry(process.index, to).await || !world.net.carry(to, process.index).await {
-            continue;
-        }
-        queue.clear();
-        link.is_connected.set(true);
-        loop {
-            link.is_filled.notified().await;
-            let mut bytes = Vec::new();
-            queue.drain_into(&mut bytes);
-            // Lost data is retransmitted, as in TCP. It either arrives late or the stream breaks.
-            let mut tries = 0;
-            while !world.net.carry(process.index, to).await && tries < 4 {
-                tries += 1;
-                sleep(MS * 200).await;
-            }
-            if tries == 4 || !there.is_alive.get() {
-                break;
-            }
-            for frame in frames(&bytes) {
-                if world.setting.is_traced {
-                    trace_frame(&process, to, frame);
-                }
-                there.with(|core| {
-                    assert!(
-                        core.replicator().receive_replication_frames(process.member(), &[frame]),
-                        "a node's own frames are valid"
-                    )
-                });
-            }
-            there.send_queued();
-            there.schedule_flush();
-        }
-    }
-}
-
-fn trace_frame(from: &Process, to: usize, frame: &[u8]) {
-    let Some((partition, message)) = decode_frame(from.member(), frame) else { return };
-    let body = match &message.body {
-        Body::Append { previous, entries, commit, .. } => {
-            let effects: Vec<String> = entries.iter().map(|entry| describe_effect(&entry.effect)).collect();
-            format!("Append {effects:?} after {previous:?}, commit {commit}")
-        }
-        Body::Chunk { attempt, index, start, end, .. } => format!("Chunk {index} of {attempt}, {start:?} to {end:?}"),
-        body => format!("{body:?}"),
-    };
-
-    eprintln!("{:?} frame {} > {to}: {partition:?} term {}: {body}", now(), from.index, message.term);
-}
-
-/// Returns the kind of an encoded effect, and its key.
-fn describe_effect(bytes: &[u8]) -> String {
-    let Some((_, effect)) = effect::decode_tagged(effect::addressed(bytes).1) else { return "record".into() };
-
-    let kind: String = format!("{effect:?}").chars().take_while(char::is_ascii_alphabetic).collect();
-    let key = effect.place().map_or(&[][..], |(_, _, key)| key);
-    format!("{kind} {}", key.escape_ascii())
-}
-
-/// Splits `bytes` into length-prefixed frames.
-fn frames(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || {
-        let (length, rest) = bytes.split_first_chunk::<4>()?;
-        let (frame, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        bytes = rest;
-        Some(frame)
-    })
 }

@@ -7,7 +7,7 @@
 
 mod retention;
 
-use crate::client::Connection;
+use crate::connection::Connection;
 use crate::ledger::Ledger;
 use crate::net::{MS, now};
 use crate::persistence::stop;
@@ -275,7 +275,7 @@ impl Scenario<'_> {
             (&["INVALIDATE", "KEY", "e:p0:0"], "e:p0:0"),
         ]);
         let process = world.process(self.some_node()).expect("the cluster is healthy");
-        let reply = Connection::open(process).request(world, args, TIMEOUT).await.unwrap_or_default();
+        let reply = Connection::open(process).request(args, TIMEOUT).await.unwrap_or_default();
         world.note(&format!("{args:?} while the disks of {failing:?} fail: {reply:?}"));
         for key in keys().iter().filter(|key| key.starts_with(prefix)) {
             if self.read(key).await?.is_some() {
@@ -466,7 +466,7 @@ impl Scenario<'_> {
             world.nodes().for_each(|node| world.volume(node).lock().unreadable = None);
             sleep(MS * 2300).await;
             for node in world.nodes() {
-                if world.process(node).and_then(|process| process.store.as_ref()?.unreadable()).is_some() {
+                if world.process(node).and_then(|process| process.store.unreadable()).is_some() {
                     stop(world, node).await;
                     world.start(node).await;
                     sleep(MS * 500).await;
@@ -566,7 +566,7 @@ impl Scenario<'_> {
     async fn check_isolated(&self, node: usize) -> Result<(), String> {
         for key in &keys() {
             let Some(process) = self.world.process(node) else { break };
-            let reply = Connection::open(process).request(self.world, &["GET", key], MS * 5).await;
+            let reply = Connection::open(process).request(&["GET", key], MS * 5).await;
             let command = reply.as_deref().and_then(value_of).and_then(|value| self.ledger.revoked_by(value));
             if let Some(command) = command.filter(|command| command.starts_with("INVALIDATE")) {
                 return Err(format!("{key} came back at the isolated node {node} after {command}"));
@@ -588,10 +588,10 @@ impl Scenario<'_> {
             let Some(process) = self.world.process(node).filter(|_| Some(node) != self.absent) else { continue };
             let mut connection = Connection::open(process);
             if let Some(database) = database {
-                connection.request(self.world, &["SELECT", database], TIMEOUT).await;
+                connection.request(&["SELECT", database], TIMEOUT).await;
             }
 
-            reply = connection.request(self.world, args, TIMEOUT).await;
+            reply = connection.request(args, TIMEOUT).await;
             self.world.note(&format!("{args:?} at node {node}: {reply:?}"));
             if let Some(reply) = reply.take_if(|reply| !reply.starts_with('-')) {
                 return Ok(reply);

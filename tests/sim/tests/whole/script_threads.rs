@@ -3,14 +3,15 @@
 //! A script blocks its thread during a remote call, so it needs a real one. Only one thread runs at a time: the
 //! simulation gives a script thread a turn and waits until it pauses or runs out of jobs. No time passes during a turn.
 //!
-//! The simulation cannot observe that a thread was unparked. Paused threads therefore get a turn after every reply to a
-//! remote call and on every tick. Mutants do not apply on these threads.
+//! The simulation cannot observe that a thread was unparked. Paused threads therefore get a turn after each of the
+//! worker's. Mutants do not apply on these threads.
 
 use crate::net::{self, ClockSnapshot};
 use crate::process::Process;
 use crate::world::World;
 use dcache_core::Node;
 use dcache_core::script::{LuaVm, Outside, STACK_BYTES};
+use dcache_node_io::data::script_threads;
 use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -86,9 +87,7 @@ impl ScriptThread {
         let Some((turns, _)) = &self.running else { return };
         turns.send(process.with(|_| net::snapshot())).expect("the thread awaits its turn");
         self.state = self.states.recv().expect("no script thread panics");
-        if process.core.replication().is_awaited() {
-            process.flush();
-        }
+        process.with(|_| script_threads::flush_if_awaited(&process.shared));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Requests and waits with a deadline, for scenarios that run one step at a time.
 
-use crate::client::Connection;
+use crate::connection::Connection;
 use crate::net::{MS, now};
 use crate::world::World;
 use dcache_cluster::failover::Configuration;
@@ -17,7 +17,7 @@ pub async fn request(world: &Rc<World>, args: &[&str]) -> String {
     let node = running[world.random(0..running.len() as u64) as usize];
     let process = world.process(node).expect("the node is running");
 
-    let reply = Connection::open(process).request(world, args, TIMEOUT).await.unwrap_or("-no reply".into());
+    let reply = Connection::open(process).request(args, TIMEOUT).await.unwrap_or("-no reply".into());
     world.note(&format!(
         "{:?} at node {node} => {reply:?}",
         args.iter().filter(|arg| arg.len() < 100).collect::<Vec<_>>()

@@ -5,6 +5,7 @@
 //! invalidations of the restart scenario, such as `tags,prefixes,keys` or `none`.
 
 use crate::INVALIDATIONS;
+use crate::counters::CHECKED_BURSTS;
 use crate::mixed::features::Features;
 use crate::restarts::{DiskFault, Episode, Invalidations, Outage, Plan};
 use crate::runs::{first_panic, number};
@@ -129,6 +130,22 @@ fn replica_count_changes_stay_linearizable() {
         moves += outcome.moves;
     }
     assert!(moves > seeds * 3, "{moves} moves");
+}
+
+#[test]
+fn pipelined_requests_keep_their_order_under_faults() {
+    let first = number("DCACHE_SIM_FIRST", 1);
+    let seeds = number("DCACHE_SIM_SEEDS", 40).div_ceil(8);
+    let is_traced = std::env::var("DCACHE_SIM_TRACE").is_ok();
+    let setting = Setting { has_counters: true, moves: Some(true), is_traced, ..Setting::default() };
+
+    let mut bursts = 0;
+    for seed in first..first + seeds {
+        let outcome = world::run(seed, setting);
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        bursts += outcome.successes.get(CHECKED_BURSTS).unwrap_or(&0);
+    }
+    assert!(bursts > seeds * 20, "{bursts} bursts");
 }
 
 #[test]
@@ -360,15 +377,21 @@ mod mutants {
             Some(Rule::SwitchoversDrain) => &[6],
             Some(Rule::ReadsCheckStamps) => &[3],
             Some(Rule::PromisesAreKept) => &[50],
-            Some(Rule::ZoneReadsKeepTheBound) => &[14],
+            Some(Rule::ZoneReadsKeepTheBound) => &[20],
+            Some(Rule::RefusalsHoldBackFollowers) => &[3],
             _ => &[39, 45, 24, 11],
         }
     }
 
     /// Returns the first seed that shows a violation while `rule` is broken, and the violation.
     fn caught(rule: Option<Rule>, setting: Setting) -> Option<(u64, String)> {
+        caught_as(rule, setting, "")
+    }
+
+    /// Like [`caught`], for a rule that has several symptoms. The violation must contain `symptom`.
+    fn caught_as(rule: Option<Rule>, setting: Setting, symptom: &str) -> Option<(u64, String)> {
         let mut seeds = known_seeds(rule).iter().copied().chain(1..=number("DCACHE_SIM_SEEDS", 150));
-        seeds.find_map(|seed| Some((seed, world::run(seed, setting).violation?)))
+        seeds.find_map(|seed| Some((seed, world::run(seed, setting).violation.filter(|what| what.contains(symptom))?)))
     }
 
     #[test]
@@ -423,14 +446,14 @@ mod mutants {
                 episode: Some(Episode::Outage(plan)),
                 ..Setting::default()
             };
-            let seen = caught(Some(rule), setting);
-            eprintln!("{rule:?}: {seen:?}");
             let symptom = match rule {
                 Rule::FlushesAreRecorded => "came back",
                 Rule::ShutdownRecordsAreKept => "reported as a loss",
                 _ => "lost its value",
             };
-            assert!(seen.is_some_and(|(_, what)| what.contains(symptom)), "not caught: {rule:?}");
+            let seen = caught_as(Some(rule), setting, symptom);
+            eprintln!("{rule:?}: {seen:?}");
+            assert!(seen.is_some(), "not caught: {rule:?}");
         }
     }
 
@@ -479,6 +502,30 @@ mod mutants {
             break_rule(None);
             assert_eq!(world::run(seed, transfers(consistency)).violation, None, "seed {seed} fails without {rule:?}");
         }
+    }
+
+    #[test]
+    fn reordered_replies_are_caught() {
+        let features = Features::parse("Replicas,Strong,Pipelines,Runs,Fragments");
+        let setting = Setting { mixed: Some(features), ..Setting::default() };
+        let rule = Some(Rule::RepliesKeepTheirOrder);
+
+        break_rule(rule);
+        let (seed, violation) = caught(rule, setting).expect("a violation");
+        assert!(violation.contains("but one server returns"), "{violation}");
+
+        break_rule(None);
+        assert_eq!(world::run(seed, setting).violation, None, "seed {seed}");
+    }
+
+    #[test]
+    fn request_that_overtakes_a_retry_is_caught() {
+        let rule = Some(Rule::RefusalsHoldBackFollowers);
+        break_rule(rule);
+
+        let seen = caught(rule, Setting { has_counters: true, moves: Some(true), ..Setting::default() });
+        eprintln!("{rule:?}: {seen:?}");
+        assert!(seen.is_some_and(|(_, what)| what.contains("ran out of order")));
     }
 
     #[test]

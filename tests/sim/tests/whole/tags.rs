@@ -3,7 +3,8 @@
 //!
 //! These clients use their own keys, so the other clients' histories are not affected.
 
-use crate::client::{Connection, micros};
+use crate::client::micros;
+use crate::connection::Connection;
 use crate::net::{MS, now};
 use crate::world::{CALM_FROM, World};
 use std::collections::BTreeMap;
@@ -73,7 +74,7 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize) -> b
     let reply = match world.random(0..8) {
         0 => {
             let (kind, subject) = if world.random(0..4) == 0 { ("PREFIX", &prefix) } else { ("TAG", &tag) };
-            let reply = connection.request(world, &["INVALIDATE", kind, subject], timeout).await;
+            let reply = connection.request(&["INVALIDATE", kind, subject], timeout).await;
             world.note(&format!("{number} invalidates {subject} since {begin}: {reply:?}"));
             if reply.as_deref() == Some("+OK\r\n") {
                 let mut invalidated = world.invalidated.borrow_mut();
@@ -85,7 +86,7 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize) -> b
         1..4 => {
             let value = world.next_value();
             world.invalidated.borrow_mut().writes.insert(value, (begin, u64::MAX));
-            let reply = connection.request(world, &["SET", &key, &value.to_string(), "TAGS", "1", &tag], timeout).await;
+            let reply = connection.request(&["SET", &key, &value.to_string(), "TAGS", "1", &tag], timeout).await;
             world.note(&format!("{number} writes {key} {value} since {begin}: {reply:?}"));
             if reply.as_deref() == Some("+OK\r\n") {
                 world.invalidated.borrow_mut().writes.insert(value, (begin, micros(now())));
@@ -93,7 +94,7 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize) -> b
             reply
         }
         _ => {
-            let reply = connection.request(world, &["GET", &key], timeout).await;
+            let reply = connection.request(&["GET", &key], timeout).await;
             world.note(&format!("{number} reads {key} since {begin}: {reply:?}"));
             let value = reply.as_ref().and_then(|reply| reply.split("\r\n").nth(1)?.parse().ok());
             if let Some(value) = value {

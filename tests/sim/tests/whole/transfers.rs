@@ -10,7 +10,7 @@
 pub mod outages;
 
 use crate::audit::{Audit, Group, JOBS, Read, WriteOutcome};
-use crate::client::Connection;
+use crate::connection::Connection;
 use crate::net::{MS, now};
 use crate::operator;
 use crate::world::{self, World};

@@ -1,6 +1,7 @@
 //! The simulated cluster, its faults and its invariants. All nodes run in one thread on tokio's paused clock.
 
 use crate::client::{self, CLIENTS};
+use crate::counters;
 use crate::invalidation_faults;
 use crate::mixed::{self, features::Features, rare::Probes};
 use crate::net::{self, MS, Net, NodeClock, now};
@@ -62,6 +63,8 @@ pub struct Setting {
     pub ignores_age: bool,
     /// Whether the nodes are in two zones, and the namespace with replica reads uses zone reads.
     pub has_zones: bool,
+    /// Whether each gateway also has a client of `counters.rs`.
+    pub has_counters: bool,
     /// Whether partitions move. `None` enables this for every second seed.
     pub moves: Option<bool>,
     /// Whether to run without faults. Clients must then see no effect of partition moves.
@@ -107,8 +110,6 @@ pub struct Layout {
     pub partitions: u16,
     pub replicas: u8,
     pub rebuild_after_ms: u64,
-    /// Whether the nodes can persist keys.
-    pub has_disks: bool,
     pub namespaces: Vec<NamespaceSpec>,
 }
 
@@ -162,14 +163,12 @@ impl Layout {
             None => (vec![strong, any, uncopied, filled], 3000),
         };
 
-        let has_disks = setting.restarts.is_some() || setting.changes_settings;
         Layout {
             nodes: NODES,
             founders: if setting.backfills { NODES - 1 } else { NODES },
             partitions: PARTITIONS,
             replicas: 1,
             rebuild_after_ms,
-            has_disks,
             namespaces,
         }
     }
@@ -301,12 +300,6 @@ impl World {
     /// Returns whether the simulated operator moves partitions in this run.
     pub fn moves(&self) -> bool {
         self.setting.moves.unwrap_or(self.seed.is_multiple_of(2)) || self.setting.is_calm
-    }
-
-    /// Returns whether requests between nodes are retransmitted, and still arrive after their sender has given up or
-    /// died. Otherwise, such requests are lost.
-    pub fn delivers_late(&self) -> bool {
-        self.setting.runs_rounds()
     }
 
     /// Returns the time by which a node delays its next metadata update, so that nodes disagree about ownership.
@@ -461,9 +454,16 @@ impl World {
         index >= self.layout.founders && !self.knows(self.id_of(index))
     }
 
+    /// Crashes a node's process, and half of the time its host's network too.
     pub fn crash(&self, index: usize) {
+        self.end_process(index, self.random(0..2) == 0);
+    }
+
+    /// Ends a node's process. If its host goes offline, nothing retransmits its last bytes or closes its connections.
+    pub fn end_process(&self, index: usize, is_host_offline: bool) {
         if let Some(process) = self.processes[index].borrow_mut().take() {
-            self.note(&format!("node {index} crashes"));
+            self.note(&format!("node {index} ends{}", if is_host_offline { ", and its host is offline" } else { "" }));
+            process.is_host_offline.set(is_host_offline);
             process.kill();
             tokio::task::spawn_local(async move {
                 // Once a new process has attached the disk, this process's remaining writes are rejected.
@@ -474,7 +474,7 @@ impl World {
 
     /// Crashes a node, and undoes some of the changes that its disk has not synced.
     pub fn lose_power(&self, index: usize) {
-        self.crash(index);
+        self.end_process(index, true);
         self.note(&format!("node {index} loses power"));
         self.volumes[index].borrow().lock().lose_power_unordered(&mut self.random.borrow_mut());
     }
@@ -555,6 +555,11 @@ impl World {
                 self.nodes()
                     .filter(|_| self.setting.has_zones)
                     .map(|node| tokio::task::spawn_local(zone_reads::run(self.clone(), node))),
+            )
+            .chain(
+                self.nodes()
+                    .filter(|_| self.setting.has_counters)
+                    .map(|node| tokio::task::spawn_local(counters::run(self.clone(), node))),
             )
             .chain([
                 tokio::task::spawn_local(faults(self.clone())),

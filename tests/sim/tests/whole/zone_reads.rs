@@ -2,7 +2,7 @@
 //!
 //! The clients in `client.rs` and `tags.rs` check staleness and invalidations in the same namespace.
 
-use crate::client::Connection;
+use crate::connection::Connection;
 use crate::net::{MS, now};
 use crate::world::{self, CALM_FROM, Setting, World};
 use dcache_protocol::resp::value::Value;
@@ -37,7 +37,7 @@ async fn attempt(world: &Rc<World>, node: usize) -> Option<()> {
     let replies = writer.pipeline(world, &requests, MS * 1000).await?;
     let [Value::Integer(before), Value::Simple(_), Value::Integer(after)] = replies[..] else { return None };
     sleep(MS * world.random(0..8).pow(2) as u32).await;
-    let values = pooled.request(world, &["MGET", "a:0", &key, "a:1"], MS * 1000).await?;
+    let values = pooled.request(&["MGET", "a:0", &key, "a:1"], MS * 1000).await?;
     if values.starts_with('-') || world.term_of(&key) != term {
         return None;
     }

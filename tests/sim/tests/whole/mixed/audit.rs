@@ -209,7 +209,7 @@ impl Driver {
         let unit = Unit::transaction(vec![args(&["DUMP", name]), args(&["PTTL", name])], [key].into());
 
         let start = now();
-        let replies = client.send(&self.world, &unit.requests).await;
+        let replies = client.send(&unit.requests).await;
         match Outcome::new(replies.iter().flatten().last()) {
             Outcome::Replied(reply @ Value::Array(_)) => Ok(Reading { unit, reply, span: Span { start, end: now() } }),
             outcome => Err(format!("node {} does not serve {name}: {outcome:?}", client.node())),

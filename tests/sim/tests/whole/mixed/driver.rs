@@ -9,19 +9,20 @@ use super::observers::Observers;
 use super::oracle::{Concurrent, Context, Oracle};
 use super::permits::Causes;
 use super::rare::{Rare, round_retries};
-use super::reference::{Reference, enable_events, parse_all};
+use super::reference::{Reference, enable_events};
 use super::scans::Scans;
 use super::unit::{Args, Form, KeyId, Outcome, Unit, Watch, args, show};
 use super::users;
 use super::workload::{BLOCK_TIMEOUT, Workload};
-use crate::client::Connection;
+use crate::connection::Connection;
 use crate::net::{MS, now};
 use crate::world::World;
 use dcache_cluster::metadata::Command;
 use dcache_core::ListenerKind;
 use dcache_protocol::resp::reply::Version;
-use dcache_protocol::resp::value::{Value, encode_request};
+use dcache_protocol::resp::value::Value;
 use dcache_protocol::{Consistency, Persist};
+use dcache_sim::random::Random;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -93,7 +94,7 @@ impl Client {
         port: ListenerKind,
     ) -> Option<Client> {
         let mut client = Client::open(world, avoided, port)?;
-        let hello = client.send(world, &[args(&["HELLO", &version.number().to_string()])]).await?;
+        let hello = client.send(&[args(&["HELLO", &version.number().to_string()])]).await?;
         (!matches!(hello[0], Value::Error(_))).then_some(client)
     }
 
@@ -103,35 +104,31 @@ impl Client {
         let members: Vec<_> = running.filter(|process| process.core.view().metadata.is_formed()).collect();
         let process = members.get(world.random(0..members.len() as u64) as usize)?.clone();
 
-        Some(Client { id: world.next_value(), connection: Connection::open_port(process, port), port, watch: None })
+        let id = world.next_value();
+        let mut connection = Connection::open_port(process, port);
+        if world.setting.mixed.is_some_and(|features| features.has(Feature::Fragments)) {
+            connection.fragmenter = Some(Random::new(world.seed ^ id));
+        }
+
+        Some(Client { id, connection, port, watch: None })
     }
 
     /// Sends requests at once. Returns `None` if the connection closes before all have a reply.
-    pub async fn send(&mut self, world: &Rc<World>, requests: &[Args]) -> Option<Vec<Value>> {
+    pub async fn send(&mut self, requests: &[Args]) -> Option<Vec<Value>> {
         if self.port == ListenerKind::Memcached {
             debug_assert_eq!(requests.len(), 1, "memcached requests are ordered only per key");
-            let response = self.connection.exchange(world, &memcached::encode(&requests[0]), REQUEST_TIMEOUT).await?;
+            let response = self.connection.send_memcached(&memcached::encode(&requests[0]), REQUEST_TIMEOUT).await?;
             return Some(vec![memcached::parse(&response)]);
         }
 
-        let mut input = Vec::new();
-        for request in requests {
-            encode_request(request, &mut input);
-        }
-
-        let replies = parse_all(&self.connection.exchange(world, &input, REQUEST_TIMEOUT).await?);
-        if replies.len() < requests.len() {
-            self.connection.close();
-            return None;
-        }
-        Some(replies)
+        self.connection.send(requests, REQUEST_TIMEOUT).await
     }
 
     /// Sends units as one pipeline.
     pub async fn run(&mut self, world: &Rc<World>, units: &[Unit]) -> (Vec<Outcome>, Span) {
         let start = now();
         let requests: Vec<Args> = units.iter().flat_map(|unit| unit.requests.clone()).collect();
-        let mut replies = self.send(world, &requests).await.into_iter().flatten();
+        let mut replies = self.send(&requests).await.into_iter().flatten();
 
         let mut outcomes = Vec::new();
         for unit in units {
@@ -508,7 +505,7 @@ impl Driver {
         let request = args(&["WATCH", &self.workload.keys[keys[0]].name, &self.workload.keys[keys[1]].name]);
 
         let began = now();
-        let replies = client.send(&self.world, std::slice::from_ref(&request)).await;
+        let replies = client.send(std::slice::from_ref(&request)).await;
         self.world.note(&format!("client {} at node {}: {request:?} => {replies:?}", client.id, client.node()));
 
         match replies.as_deref() {
@@ -625,7 +622,7 @@ impl Driver {
 
     async fn wait_for_replicas(&mut self, client: &mut Client) -> Checked {
         let replicas = self.causes.newest.replica_count();
-        let replies = client.send(&self.world, &[args(&["WAIT", &replicas.to_string(), "100"])]).await;
+        let replies = client.send(&[args(&["WAIT", &replicas.to_string(), "100"])]).await;
         self.world.note(&format!("client {} at node {}: WAIT => {replies:?}", client.id, client.node()));
 
         let has_unreplicated = self.world.layout.namespaces.iter().any(|spec| spec.replicas == Some(0));
@@ -655,7 +652,7 @@ impl Driver {
         }
         requests.push(args(&["SELECT", "0"]));
 
-        if self.causes.is_interrupted() || client.send(&self.world, &requests).await.is_none() {
+        if self.causes.is_interrupted() || client.send(&requests).await.is_none() {
             client.connection.close();
         }
     }

@@ -113,6 +113,8 @@ features! {
     PowerFailures: 500,
     /// The last node that an incident has stopped returns minutes late, after every time limit of a recovery.
     LongOutages: 100,
+    /// A pipeline reaches its node in several pieces, so that requests arrive while earlier ones are in progress.
+    Fragments: 400,
 }
 
 impl Feature {

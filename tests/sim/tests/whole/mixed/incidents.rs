@@ -183,7 +183,7 @@ pub async fn until_mid_split(world: Rc<World>, fault: Incident) {
     let span_ms = [40, 200, 1500][world.random(0..3) as usize];
     sleep(MS * world.random(0..span_ms) as u32).await;
 
-    if fault == Incident::FullCrash && world.layout.has_disks && world.metadata().partitions > before {
+    if fault == Incident::FullCrash && world.metadata().persists() && world.metadata().partitions > before {
         Rare::FullCrashAfterSplit.count(&world);
     }
 }

@@ -40,7 +40,6 @@ pub fn choose(seed: u64, features: Features) -> Layout {
         partitions,
         replicas: replicas as u8,
         rebuild_after_ms: 300_000,
-        has_disks: features.has(Feature::Persistence),
         namespaces,
     }
 }

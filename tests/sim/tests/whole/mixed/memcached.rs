@@ -46,11 +46,6 @@ pub fn cas_id(reply: &Value) -> Option<String> {
 
 fn failure_in(line: &[u8]) -> Option<String> {
     let line = std::str::from_utf8(line).ok()?;
-    // A simulated process does not give `HeldReplies` the client's protocol, so it reports a failed wait in RESP.
-    if line.starts_with("-TIMEOUT") {
-        return Some(line[1..].into());
-    }
-
     match line.strip_prefix("SERVER_ERROR ")? {
         error if error.starts_with(WRONG_TYPE) => None,
         error if error.starts_with("out of memory") => Some(format!("OOM {error}")),

@@ -7,7 +7,7 @@ use super::driver::{Checked, Client, Driver};
 use super::features::Feature;
 use super::incidents::Incident;
 use super::permits::Causes;
-use super::reference::{EVENT_PATTERN, Event, event_in, parse_all, text};
+use super::reference::{EVENT_PATTERN, Event, event_in, text};
 use super::unit::{Args, KeyId, Outcome, Unit, args, shorten, show};
 use super::workload::{CHANNELS, Key};
 use crate::net::{MS, now};
@@ -55,7 +55,7 @@ struct Message {
 /// Returns the push messages that an observer has received, and drops it if its connection is closed.
 fn take_pushes(observer: &mut Option<Client>) -> Vec<Value> {
     observer.take_if(|client| client.connection.is_closed());
-    observer.as_mut().map(|client| parse_all(&client.connection.take_pushes())).unwrap_or_default()
+    observer.as_mut().map(|client| client.connection.take_pushes()).unwrap_or_default()
 }
 
 fn has_error(reply: &Value) -> bool {
@@ -178,7 +178,7 @@ impl Driver {
         self.observers.apply_invalidations(&self.workload.keys);
         let Some(mut tracker) = self.observers.tracker.take() else { return Ok(()) };
         if self.features.has(Feature::OptIn) {
-            tracker.send(&self.world, &[args(&["CLIENT", "CACHING", "YES"])]).await;
+            tracker.send(&[args(&["CLIENT", "CACHING", "YES"])]).await;
         }
 
         // The reference must speak the tracker's protocol, and only a calm cluster is sure to serve current values.
@@ -210,7 +210,7 @@ impl Driver {
 
             // Only the invalidations that precede the reply leave it cached. A redirect target has no order with the
             // reply, so Redis requires clients to apply all of its invalidations afterwards.
-            let early = parse_all(&std::mem::take(&mut tracker.connection.early_pushes));
+            let early = std::mem::take(&mut tracker.connection.early_pushes);
             self.observers.tracker = Some(tracker);
             self.observers.apply_pushes(&early, false, &self.workload.keys);
             (keys, is_woken)
@@ -335,7 +335,7 @@ impl Driver {
     /// Connects to a random node and sends `request`. Returns the client and the reply.
     async fn observer(&self, port: ListenerKind, version: Version, request: Args) -> Checked<(Client, Option<Value>)> {
         let mut client = Client::connect_to(&self.world, &[], version, port).await.ok_or("no node accepts a client")?;
-        let replies = client.send(&self.world, std::slice::from_ref(&request)).await;
+        let replies = client.send(std::slice::from_ref(&request)).await;
         client.connection.take_pushes();
 
         self.world.note(&format!("client {} at node {}, {port:?} port: {request:?}", client.id, client.node()));

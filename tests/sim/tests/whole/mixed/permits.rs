@@ -125,8 +125,7 @@ impl Causes {
         self.evictions = evictions;
 
         for process in world.nodes().filter_map(|node| world.process(node)) {
-            self.has_failed_save |=
-                process.store.as_ref().is_some_and(|store| process.with(|_| store.stats().errors > 0));
+            self.has_failed_save |= process.with(|_| process.store.stats().errors > 0);
         }
 
         (0..self.specs.len()).map(|key| self.permit(key)).collect()

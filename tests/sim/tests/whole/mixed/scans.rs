@@ -66,7 +66,7 @@ impl Driver {
         }
 
         let mut client = Client::connect(&self.world, &[], self.version).await.ok_or("no node accepts a client")?;
-        let replies = client.send(&self.world, &requests).await.ok_or("a healthy cluster does not reply")?;
+        let replies = client.send(&requests).await.ok_or("a healthy cluster does not reply")?;
         replies.iter().find(|reply| matches!(reply, Value::Error(_))).map_or(Ok(()), |error| Err(format!("{error:?}")))
     }
 
@@ -103,7 +103,7 @@ impl Driver {
         request.extend((command != "SCAN").then(|| collection(command)));
         request.extend(args(&[cursor.position.as_deref().unwrap_or("0"), "COUNT", "8"]));
 
-        let replies = client.send(&self.world, &[args(&["SELECT", DATABASE]), request]).await;
+        let replies = client.send(&[args(&["SELECT", DATABASE]), request]).await;
         let Some([position, Value::Array(elements)]) = replies.as_ref().and_then(|replies| replies[1].as_slice())
         else {
             return Ok(());

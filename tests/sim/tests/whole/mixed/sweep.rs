@@ -204,6 +204,7 @@ fn regression_seeds_pass() {
             (Feature::Streams, 1_120_000),
             (Feature::WriteLog, 1_260_000),
             (Feature::LongOutages, 1_400_000),
+            (Feature::Fragments, 1_406_000),
         ];
         let newer = first_seeds.into_iter().filter(|(_, first)| seed < *first);
         let features = newer.fold(Features::from_seed(seed), |features, (feature, _)| features.without(feature));

@@ -32,7 +32,7 @@ impl Driver {
     /// Sends a unit or a pipeline as the user, on a new connection.
     pub async fn run_restricted(&mut self) -> Checked {
         let Some(mut client) = Client::connect(&self.world, &self.avoided, self.version).await else { return Ok(()) };
-        let replies = client.send(&self.world, &[login()]).await;
+        let replies = client.send(&[login()]).await;
         if !matches!(replies.as_deref(), Some([Value::Simple(_)])) {
             return Ok(());
         }

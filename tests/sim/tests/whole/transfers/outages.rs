@@ -30,7 +30,7 @@ pub fn layout(seed: u64, setting: Setting, strong: NamespaceSpec) -> Layout {
     let replicas = [1, 1, 1, 2, u8::from(!is_strong)][(seed / 2 % 5) as usize];
     let namespaces = if is_strong { vec![default, strong] } else { vec![default] };
 
-    Layout { nodes: 4, founders: 4, partitions: 8, replicas, rebuild_after_ms: 300_000, has_disks: true, namespaces }
+    Layout { nodes: 4, founders: 4, partitions: 8, replicas, rebuild_after_ms: 300_000, namespaces }
 }
 
 impl Scenario {
