@@ -5,14 +5,11 @@
 //! polynomial 0x1021, initial value 0, no reflection. Slot ownership is handled elsewhere.
 
 use crate::namespace::{DATABASES, PINNED};
-use crc::{CRC_16_XMODEM, Crc, Table};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// The number of hash slots, fixed by the Redis cluster protocol.
 pub const SLOTS: u16 = 16384;
-
-static CRC16: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
 
 /// A hash slot. Its number is always below [`SLOTS`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
@@ -115,7 +112,7 @@ impl fmt::Display for SlotRange {
 /// is hashed.
 pub fn slot_of(key: &[u8]) -> Slot {
     let bytes = if has_brace(key) { hash_tag(key).unwrap_or(key) } else { key };
-    Slot(CRC16.checksum(bytes) % SLOTS)
+    Slot(crc16(bytes) % SLOTS)
 }
 
 /// Returns the slot of `key` in `database`. All keys of a pinned database share one slot, and those slots are spread
@@ -195,15 +192,81 @@ fn matches_in(wanted: u8, word: &[u8; 8]) -> u64 {
     differing.wrapping_sub(ONES) & !differing & (ONES << 7)
 }
 
+/// Computes the CRC16 with slicing-by-8. The eight table lookups of a step are independent, so the CPU runs them in
+/// parallel.
+#[inline]
+/// Most keys are short. The `crc` crate hashes those a byte at a time, which takes three times as long.
+fn crc16(bytes: &[u8]) -> u16 {
+    // The initial value is 0, so leading zeros do not change the result.
+    let (head, words) = split_into_words(bytes);
+    words.iter().fold(crc16_step(0, &head), crc16_step)
+}
+
+#[inline(always)]
+fn crc16_step(crc: u16, word: &[u8; 8]) -> u16 {
+    let [high, low] = crc.to_be_bytes();
+    let at = |zeros: usize, byte: u8| CRC16_TABLES[zeros][usize::from(byte)];
+
+    at(7, word[0] ^ high)
+        ^ at(6, word[1] ^ low)
+        ^ at(5, word[2])
+        ^ at(4, word[3])
+        ^ at(3, word[4])
+        ^ at(2, word[5])
+        ^ at(1, word[6])
+        ^ at(0, word[7])
+}
+
+/// Lookup tables for slicing-by-8. `CRC16_TABLES[n][b]` is the CRC of byte `b` followed by `n` zero bytes.
+static CRC16_TABLES: [[u16; 256]; 8] = crc16_tables();
+
+const fn crc16_tables() -> [[u16; 256]; 8] {
+    let mut tables = [[0u16; 256]; 8];
+    let mut i = 0;
+    while i < 256 {
+        let mut crc = (i as u16) << 8;
+        let mut bit = 0;
+        while bit < 8 {
+            crc = if crc & 0x8000 != 0 { (crc << 1) ^ 0x1021 } else { crc << 1 };
+            bit += 1;
+        }
+        tables[0][i] = crc;
+        i += 1;
+    }
+    let mut zeros = 1;
+    while zeros < 8 {
+        let mut i = 0;
+        while i < 256 {
+            let crc = tables[zeros - 1][i];
+            tables[zeros][i] = (crc << 8) ^ tables[0][(crc >> 8) as usize];
+            i += 1;
+        }
+        zeros += 1;
+    }
+    tables
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn crc16_matches_specification() {
-        assert_eq!(CRC16.checksum(b"123456789"), 0x31C3);
+        assert_eq!(crc16(b"123456789"), 0x31C3);
         assert_eq!(slot_of(b"foo").number(), 12182);
         assert_eq!(slot_of(b"").number(), 0);
+    }
+
+    #[test]
+    fn crc16_matches_bitwise_reference_at_every_length() {
+        let bytes: Vec<u8> = (0..100u8).map(|n| n.wrapping_mul(151) ^ 0x5a).collect();
+        for length in 0..bytes.len() {
+            let expected = bytes[..length].iter().fold(0u16, |crc, &byte| {
+                let step = |crc: u16, _| if crc & 0x8000 != 0 { (crc << 1) ^ 0x1021 } else { crc << 1 };
+                (0..8).fold(crc ^ u16::from(byte) << 8, step)
+            });
+            assert_eq!(crc16(&bytes[..length]), expected, "length {length}");
+        }
     }
 
     #[test]
@@ -213,7 +276,7 @@ mod tests {
         assert_eq!(slot_of(b"foo{{bar}}zap"), slot_of(b"{bar"));
         assert_ne!(slot_of(b"foo{}{bar}"), slot_of(b"bar"));
         assert_ne!(slot_of(b"foo{}{bar}"), slot_of(b""));
-        assert_eq!(slot_of(b"foo{bar").number(), CRC16.checksum(b"foo{bar") % SLOTS);
+        assert_eq!(slot_of(b"foo{bar").number(), crc16(b"foo{bar") % SLOTS);
     }
 
     #[test]
