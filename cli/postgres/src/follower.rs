@@ -34,7 +34,6 @@ use dcache_protocol::source::SourceState;
 use dcache_protocol::text::counted;
 use progress::Progress;
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -93,7 +92,7 @@ async fn require_complete_setup(app: &App, source: &Source, control: &Control) -
 }
 
 impl Follower {
-    async fn follow(&self) -> Infallible {
+    async fn follow(&self) -> ! {
         let mut delay = RETRY_DELAY_MIN;
 
         loop {

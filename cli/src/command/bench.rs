@@ -164,10 +164,9 @@ async fn confirm(app: &App, gateway: &mut GatewayClient, data: &Dataset) -> Resu
     let replies = gateway.pipeline(&requests).await?;
 
     // If `SELECT` failed, the following `DBSIZE` describes the wrong database.
-    let sizes = replies.chunks_exact(2).map(|pair| match pair {
+    let sizes = replies.as_chunks::<2>().0.iter().map(|pair| match pair {
         [Value::Error(_), _] => None,
         [_, size] => size.as_integer(),
-        _ => None,
     });
     let sizes: Option<Vec<i64>> = sizes.collect();
     let there = match sizes.map(|sizes| sizes.iter().sum::<i64>()) {

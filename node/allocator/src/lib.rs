@@ -126,7 +126,7 @@ unsafe impl GlobalAlloc for CachingAllocator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::{RngCore, SeedableRng, rngs::StdRng};
+    use rand::{Rng, SeedableRng, rngs::StdRng};
 
     #[test]
     fn every_class_satisfies_its_layouts() {

@@ -56,7 +56,10 @@ pub fn parse_yaml<T: DeserializeOwned>(text: &str, file: &str) -> Result<T, Conf
     let text = plain(text);
     check_unquoted(&text).map_err(|why| ConfigError::usage(format!("{file}: {why}")))?;
 
-    serde_yaml::from_str(&text).map_err(|error| {
+    // Templates quote every value, as in `weight: "100"`.
+    let options = serde_yaml::options! { coerce_quoted_scalars: true };
+
+    serde_yaml::from_str_with_options(&text, options).map_err(|error| {
         let printed = error.to_string();
         // The parser prints a headline, then `--> <input>:line:column` and the excerpt.
         let excerpt = printed.split_once('\n').map_or("", |(_, excerpt)| excerpt);
@@ -360,6 +363,11 @@ mod tests {
         ] {
             assert_eq!(read(text).expect(text).join, expected, "{text}");
         }
+    }
+
+    #[test]
+    fn quoted_number_is_accepted() {
+        assert_eq!(read("weight: \"16\"").expect("a number").weight, 16);
     }
 
     #[test]

@@ -127,7 +127,10 @@ impl Membership {
         }
 
         let timeout = metadata.failure_timeout();
-        let leases = Some(leases).filter(|_| now >= self.listening_since + timeout.new_leader_grace())?;
+        if now < self.listening_since + timeout.new_leader_grace() {
+            return None;
+        }
+
         leases.forget_silent(now, timeout);
 
         let is_up = |node: NodeId, incarnation: Incarnation| {

@@ -100,7 +100,7 @@ impl NamespaceBudget {
         let max = self.max();
         let max = if need == Need::Write { soft(max) } else { max };
         let grown = |now: u64| now.checked_add(bytes).filter(|sum| *sum <= max);
-        self.bytes.fetch_update(Relaxed, Relaxed, grown).ok()?;
+        self.bytes.try_update(Relaxed, Relaxed, grown).ok()?;
         Some(bytes)
     }
 }

@@ -249,7 +249,7 @@ impl Invalidations {
     ) -> Result<u64, InvalidationsFull> {
         let mut forgetting = self.forgetting.lock();
         let next = |clock: u64| at_least.max(clock + 1).min(LOGICAL_TIME_END - 1);
-        let (Ok(before) | Err(before)) = self.clock.fetch_update(Release, Relaxed, |clock| Some(next(clock)));
+        let (Ok(before) | Err(before)) = self.clock.try_update(Release, Relaxed, |clock| Some(next(clock)));
         self.put_all(&mut forgetting, targets, next(before), now_ms).map(|()| next(before))
     }
 

@@ -164,8 +164,8 @@ impl<'a> Tags<'a> {
 
     /// Returns the hashes of the tags.
     pub fn hashes(self) -> impl ExactSizeIterator<Item = TagHash> + use<'a> {
-        let hashes = self.0.get(HEAD_BYTES..).unwrap_or_default().chunks_exact(HASH_BYTES);
-        hashes.map(|hash| TagHash(u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]])))
+        let (hashes, _) = self.0.get(HEAD_BYTES..).unwrap_or_default().as_chunks::<HASH_BYTES>();
+        hashes.iter().map(|hash| TagHash(u32::from_le_bytes(*hash)))
     }
 }
 
@@ -176,7 +176,7 @@ pub(crate) fn encode(logical_time: u64, hashes: impl IntoIterator<Item = TagHash
     bytes.push(0);
     for TagHash(hash) in hashes {
         let hash = hash.to_le_bytes();
-        let is_new = !bytes[HEAD_BYTES..].chunks_exact(HASH_BYTES).any(|known| known == hash);
+        let is_new = !bytes[HEAD_BYTES..].as_chunks::<HASH_BYTES>().0.contains(&hash);
         if is_new && usize::from(bytes[HEAD_BYTES - 1]) < TAGS_MAX {
             bytes.extend_from_slice(&hash);
             bytes[HEAD_BYTES - 1] += 1;

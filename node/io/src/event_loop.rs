@@ -371,7 +371,9 @@ impl Inbox {
     fn push(&self, index: usize) {
         let mut woken = self.woken.lock();
         let last = woken.last().copied();
-        woken.extend(Some(index).filter(|_| last != Some(index)));
+        if last != Some(index) {
+            woken.push(index);
+        }
         drop(woken);
         if last.is_none() {
             self.waker.wake_by_ref();

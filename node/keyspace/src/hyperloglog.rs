@@ -159,10 +159,9 @@ fn hash(bytes: &[u8]) -> u64 {
     const M: u64 = 0xc6a4_a793_5bd1_e995;
     let mut hash = 0xadc8_3b19u64 ^ (bytes.len() as u64).wrapping_mul(M);
 
-    let chunks = bytes.chunks_exact(8);
-    let rest = chunks.remainder();
+    let (chunks, rest) = bytes.as_chunks();
     for chunk in chunks {
-        let mut k = chunk.iter().rev().fold(0u64, |word, byte| word << 8 | u64::from(*byte)).wrapping_mul(M);
+        let mut k = u64::from_le_bytes(*chunk).wrapping_mul(M);
         k = (k ^ k >> 47).wrapping_mul(M);
         hash = (hash ^ k).wrapping_mul(M);
     }

@@ -413,8 +413,8 @@ impl ServedTimes {
 
     fn encode(self) -> [u8; ServedTimes::BYTES] {
         let mut bytes = [0; ServedTimes::BYTES];
-        for (to, time) in bytes.chunks_exact_mut(4).zip([self.queue_us, self.run_us, self.replication_us]) {
-            to.copy_from_slice(&time.to_le_bytes());
+        for (to, time) in bytes.as_chunks_mut().0.iter_mut().zip([self.queue_us, self.run_us, self.replication_us]) {
+            *to = time.to_le_bytes();
         }
         bytes
     }

@@ -194,8 +194,9 @@ fn matches_in(wanted: u8, word: &[u8; 8]) -> u64 {
 
 /// Computes the CRC16 with slicing-by-8. The eight table lookups of a step are independent, so the CPU runs them in
 /// parallel.
-#[inline]
+///
 /// Most keys are short. The `crc` crate hashes those a byte at a time, which takes three times as long.
+#[inline]
 fn crc16(bytes: &[u8]) -> u16 {
     // The initial value is 0, so leading zeros do not change the result.
     let (head, words) = split_into_words(bytes);

@@ -10,10 +10,9 @@ use super::directory::LogDirectory;
 use super::state_machine::StateMachine;
 use super::store::LogStore;
 use super::wal::StoreError;
-use super::{LogId, Vote};
+use super::{LeaderId, LogId, Vote};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::NodeId;
-use openraft::CommittedLeaderId;
 use std::sync::Arc;
 
 /// The amount added to the term and the log index. It exceeds any progress that the lost nodes can have made without
@@ -27,8 +26,8 @@ pub fn vote_alone(dir: LogDirectory, me: NodeId) -> Result<Arc<Metadata>, StoreE
     let state = StateMachine::open(dir.clone())?;
     let entries = store.entries();
     let last = entries.last().map(|entry| entry.log_id).max(state.applied());
-    let term = store.vote().map_or(0, |vote| vote.leader_id().get_term()) + AHEAD;
-    let at = LogId::new(CommittedLeaderId::new(term, me.0), last.map_or(0, |last| last.index) + AHEAD);
+    let term = store.vote().map_or(0, |vote| vote.leader_id.term) + AHEAD;
+    let at = LogId::new(LeaderId { term, node_id: me.0 }, last.map_or(0, |last| last.index) + AHEAD);
     let failed = |error| StoreError::io(&dir.path(""))(error);
     // Write the snapshot first, because a log that starts after the newest snapshot cannot be opened.
     let metadata = state.write_alone(entries, at, me.0).map_err(failed)?;

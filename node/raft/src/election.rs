@@ -1,30 +1,32 @@
 //! Election timer with pre-vote: a node starts an election only if the leader has been silent and a majority would vote
 //! for it.
 //!
-//! openraft's own timer starts an election with a new term, which forces the leader to step down. A voter that was
-//! stalled or partitioned and lacks entries would depose one leader after another without being able to win. That timer
-//! is therefore disabled. Instead, the node first asks the other voters, which changes no state. A voter agrees if it
+//! An election starts a new term, which forces the leader to step down. A voter that was stalled or partitioned and
+//! lacks entries would depose one leader after another without being able to win. The node therefore first asks the
+//! other voters, which changes no state. A voter agrees if it
 //! has not had contact with a leader either and has no entries that this node lacks. See D. Ongaro, "Consensus:
 //! bridging theory and practice", 2014, section 9.6.
 //!
 //! The silence that starts an election scales with the failure timeout only while there is a leader to wait for. After
 //! a start, during an election, and if the leader is shutting down, the default applies, so a raised failure timeout
-//! does not slow down restarts. Leases do not depend on either value: see `vote_lease.rs`.
+//! does not slow down restarts. openraft's own timer is disabled, because its timeout cannot change. Leases do not
+//! depend on either value: see `vote_lease.rs`.
 //!
-//! openraft cannot transfer leadership. Instead, a leader that has announced its shutdown is replaced as soon as the
-//! voters may vote again, so that the other nodes can renew their leases before they expire.
+//! Leadership is never transferred, because a successor must wait for the vote lease. A leader that has announced its
+//! shutdown is replaced as soon as the voters may vote again, so that the other nodes can renew their leases before
+//! they expire.
 
+use super::jitter::between;
 use super::network::{self, LogMessage};
-use super::runtime::ThreadRng;
 use super::vote_lease::VoteLease;
-use super::{ELECTION, HEARTBEAT, LeaderContact, LogId, RaftId, Transport, TypeConfig, Vote};
+use super::{ELECTION, HEARTBEAT, LeaderContact, LogId, Raft, RaftId, Transport, Vote};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::{FailureTimeout, NodeId, NodeRecord, NodeState, Share};
 use dcache_timers as timers;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use openraft::{Raft, ServerState};
+use openraft::async_runtime::WatchReceiver;
+use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
-use rand::Rng;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +49,7 @@ const HEAD_START: Duration = ELECTION.0.saturating_sub(POLL_INTERVAL);
 /// One voter's failure detector for the leader.
 #[derive(Clone)]
 pub(super) struct LeaderDetector {
-    pub raft: Raft<TypeConfig>,
+    pub raft: Raft,
     pub me: NodeId,
     pub last_contact: Arc<Mutex<LeaderContact>>,
     pub committed: watch::Receiver<Arc<Metadata>>,
@@ -59,14 +61,14 @@ impl LeaderDetector {
     pub fn would_vote(&self, vote_lease: &VoteLease, last: Option<LogId>) -> bool {
         let stickiness = self.timeout().raft_leader_stickiness();
         let known = self.raft.data_metrics();
-        let known = known.borrow();
-        let leads = known.millis_since_quorum_ack.is_some_and(|silence| Duration::from_millis(silence) < stickiness);
+        let known = known.borrow_watched();
+        let leads = known.last_quorum_acked.is_some_and(|at| at.elapsed() < stickiness);
         !leads && vote_lease.has_been_quiet(stickiness) && last >= known.last_log
     }
 
     /// Returns the cluster's failure timeout if the current leader is expected to stay, and the default otherwise.
     fn timeout(&self) -> FailureTimeout {
-        let leader = self.raft.metrics().borrow().current_leader.map(NodeId);
+        let leader = self.raft.metrics().borrow_watched().current_leader.map(NodeId);
         let is_active =
             |leader: &NodeId| *leader == self.me || self.last_contact.lock().is_some_and(|(node, _)| node == *leader);
         // A drained node exits as soon as its removal commits, possibly before the followers learn of the commit.
@@ -80,7 +82,7 @@ impl LeaderDetector {
 
     /// Returns `true` if the current leader has announced its shutdown.
     fn is_leader_stopping(&self) -> bool {
-        let leader = self.raft.metrics().borrow().current_leader.map(NodeId);
+        let leader = self.raft.metrics().borrow_watched().current_leader.map(NodeId);
         leader.is_some_and(|leader| self.committed.borrow().nodes.get(&leader).is_some_and(|node| node.is_stopping))
     }
 }
@@ -97,11 +99,11 @@ impl Election {
         let LeaderDetector { raft, me, last_contact, .. } = &self.detector;
         let mut since = Instant::now();
         let mut timeout = election_timeout();
-        let mut known_vote = Vote::default();
+        let mut known_vote = Vote::new(0, me.0);
 
         loop {
             let is_calm = last_contact.lock().is_some_and(|(_, at)| at.elapsed() < CALM_FOR)
-                || raft.metrics().borrow().state == ServerState::Leader;
+                || raft.metrics().borrow_watched().state == ServerState::Leader;
             let due = match is_calm && !self.detector.is_leader_stopping() {
                 true => timers::unhurried(Instant::now() + STABLE_POLL_INTERVAL),
                 false => Instant::now() + POLL_INTERVAL,
@@ -114,7 +116,7 @@ impl Election {
 
             let (state, vote, voters) = {
                 let metrics = raft.metrics();
-                let metrics = metrics.borrow();
+                let metrics = metrics.borrow_watched();
                 if metrics.running_state.is_err() {
                     return;
                 }
@@ -148,10 +150,10 @@ impl Election {
             let would_win = self.would_win(&voters).await;
             // Another node may have been elected during the pre-vote. Do not depose it.
             let has_changed =
-                raft.metrics().borrow().vote != vote || last_contact.lock().is_some_and(|(_, at)| at > since);
+                raft.metrics().borrow_watched().vote != vote || last_contact.lock().is_some_and(|(_, at)| at > since);
             if would_win && !has_changed {
                 // This fails only if the log has stopped, which the next iteration detects.
-                let _ = raft.trigger().elect().await;
+                let _ = raft.trigger().elect(false).await;
             }
 
             // Retry after a random delay, to break ties with other candidates.
@@ -165,7 +167,7 @@ impl Election {
 
     async fn would_win(&self, voters: &[BTreeSet<RaftId>]) -> bool {
         let LeaderDetector { raft, me, failure_timeout, .. } = &self.detector;
-        let last = raft.data_metrics().borrow().last_log;
+        let last = raft.data_metrics().borrow_watched().last_log;
         let others: BTreeSet<RaftId> = voters.iter().flatten().copied().filter(|voter| *voter != me.0).collect();
         let mut calls: FuturesUnordered<_> = others
             .iter()
@@ -202,8 +204,4 @@ impl Election {
 /// start at once.
 fn election_timeout() -> Duration {
     ELECTION.1 + between(ELECTION.0, ELECTION.1)
-}
-
-fn between(least: Duration, most: Duration) -> Duration {
-    Duration::from_millis(ThreadRng.gen_range(least.as_millis() as u64..most.as_millis() as u64))
 }

@@ -15,7 +15,7 @@
 //!                └── state_machine.rs  Metadata and its snapshots ──► committed
 //! ```
 //!
-//! In openraft 0.9, a leader does not check that it still has a quorum, and followers keep reporting a leader that has
+//! An openraft leader does not step down when it loses its quorum, and followers keep reporting a leader that has
 //! gone silent. [`Leadership`] corrects both. openraft also blocks all its work on disk writes, including heartbeats,
 //! so a leader whose disk stalls for longer than an election timeout loses its leadership.
 
@@ -24,8 +24,8 @@
 mod alone;
 mod directory;
 mod election;
+pub mod jitter;
 mod network;
-pub mod runtime;
 mod state_machine;
 mod store;
 mod vote_lease;
@@ -41,13 +41,16 @@ use dcache_cluster::repair::Members;
 use dcache_protocol::{Epoch, FailureTimeout, NodeId};
 use dcache_timers as timers;
 use election::{Election, LeaderDetector};
-use openraft::error::{ClientWriteError, Fatal, InitializeError, RaftError};
-use openraft::{Config, Raft, SnapshotPolicy};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ClientWriteError, Fatal, InitializeError, RaftError};
+use openraft::raft::linearizable_read::LinearizerOption;
+use openraft::type_config::alias;
+use openraft::{Config, Instant as _, ReadPolicy, SnapshotPolicy};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use state_machine::StateMachine;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Cursor;
+use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,12 +61,17 @@ use vote_lease::VoteLease;
 
 type RaftId = u64;
 type RaftNode = openraft::EmptyNode;
-type RaftEntry = openraft::Entry<TypeConfig>;
-type LogId = openraft::LogId<RaftId>;
-type Vote = openraft::Vote<RaftId>;
-type LogMembership = openraft::StoredMembership<RaftId, RaftNode>;
-type LogMetrics = openraft::RaftMetrics<RaftId, RaftNode>;
-type StorageError = openraft::StorageError<RaftId>;
+type Raft = openraft::Raft<TypeConfig, StateMachine>;
+type RaftEntry = alias::EntryOf<TypeConfig>;
+type LeaderId = alias::CommittedLeaderIdOf<TypeConfig>;
+type LogId = alias::LogIdOf<TypeConfig>;
+type Vote = alias::VoteOf<TypeConfig>;
+type LogMembership = alias::StoredMembershipOf<TypeConfig>;
+type LogMetrics = openraft::RaftMetrics<TypeConfig>;
+type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
+
+/// A snapshot, whose content is JSON.
+type Snapshot = alias::SnapshotOf<TypeConfig, Vec<u8>>;
 
 /// A command and the leader's wall-clock time when it was proposed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -73,6 +81,13 @@ pub struct Stamped {
     command: Command,
 }
 
+/// Omits the command, which can be large and contain secrets.
+impl fmt::Display for Stamped {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a command proposed at {}", self.at_unix_ms)
+    }
+}
+
 openraft::declare_raft_types!(
     /// The openraft type configuration of the metadata log.
     pub TypeConfig:
@@ -80,9 +95,6 @@ openraft::declare_raft_types!(
         R = Applied,
         NodeId = RaftId,
         Node = RaftNode,
-        Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = Cursor<Vec<u8>>,
-        AsyncRuntime = runtime::RaftRuntime,
 );
 
 /// The result of applying an entry. `None` for Raft's internal entries, which are blank or change the membership.
@@ -197,7 +209,7 @@ pub enum ProposeError {
     /// This node is the leader but has no quorum. The proposal is not in the log.
     #[error("this node is the metadata leader but has no quorum")]
     NoQuorum,
-    /// The deadline expired. The proposal may still be committed later.
+    /// The deadline expired, or the leader changed. The proposal may still be committed later.
     #[error("the change was not committed before the deadline; the outcome is unknown")]
     TimedOut,
     /// The log stopped. The proposal may have been committed just before that.
@@ -214,7 +226,7 @@ pub struct MemberError(String);
 #[derive(Clone)]
 pub struct MetadataLog {
     id: NodeId,
-    raft: Raft<TypeConfig>,
+    raft: Raft,
     committed: watch::Receiver<Arc<Metadata>>,
     leadership: watch::Receiver<Leadership>,
     last_contact: Arc<Mutex<LeaderContact>>,
@@ -246,34 +258,19 @@ impl MetadataLog {
             return Err(OpenError::NoSnapshot { dir: dir.path(""), purged: purged.index });
         }
 
-        let config = Config {
-            cluster_name: "dcache".into(),
-            election_timeout_min: FailureTimeout::DEFAULT.raft_append().as_millis() as u64 + 1,
-            election_timeout_max: ELECTION.1.as_millis() as u64,
-            install_snapshot_timeout: failure_timeout.raft_snapshot().as_millis() as u64,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_INTERVAL),
-            enable_elect: false,
-            max_in_snapshot_log_to_keep: ENTRIES_KEPT,
-            enable_heartbeat: false,
-            ..Config::default()
-        };
-        let stopped = |error: &dyn std::fmt::Display| OpenError::Raft(error.to_string());
-        let config = config.validate().map_err(|error| stopped(&error))?;
-        // With its timers disabled, openraft uses `heartbeat_interval` as the append timeout; `beat` sends the
-        // heartbeats. It is set after validation, which would require longer election timeouts too. Those must not
-        // scale: openraft rejects votes for `election_timeout_max` after every start and after a leader's graceful
-        // shutdown.
-        let config =
-            Arc::new(Config { heartbeat_interval: failure_timeout.raft_append().as_millis() as u64, ..config });
+        let stopped = |error: &dyn fmt::Display| OpenError::Raft(error.to_string());
+        let config = Arc::new(config(failure_timeout).validate().map_err(|error| stopped(&error))?);
 
         let committed = state.watch();
         let is_restart = store.has_voted();
         let vote_lease = Arc::new(VoteLease::new(is_restart));
         let last_responses = LastResponses::default();
+        let (publisher, leadership) = watch::channel(Leadership::default());
         let network = network::Network {
             transport: transport.clone(),
             vote_lease: vote_lease.clone(),
             last_responses: last_responses.clone(),
+            leadership: leadership.clone(),
         };
         let raft = Raft::new(id.0, config, network, store, state).await.map_err(|error| stopped(&error))?;
 
@@ -288,7 +285,7 @@ impl MetadataLog {
         tokio::spawn(Election { detector: detector.clone(), transport }.run());
         let beaten_at = Arc::new(Mutex::new(Instant::now()));
         tokio::spawn(beat(raft.clone(), beaten_at.clone(), last_contact.clone()));
-        let leadership = follow(&raft, id, Arc::clone(&last_contact), Arc::clone(&vote_lease), failure_timeout);
+        follow(&raft, publisher, id, Arc::clone(&last_contact), Arc::clone(&vote_lease), failure_timeout);
 
         Ok(MetadataLog {
             id,
@@ -337,7 +334,7 @@ impl MetadataLog {
 
     /// Returns the members and their replication status, or `None` if this node is not the leader.
     pub fn members(&self) -> Option<Members> {
-        let metrics = self.raft.metrics().borrow().clone();
+        let metrics = self.raft.metrics().borrow_watched().clone();
         let reached = metrics.replication?;
         let last = metrics.last_log_index.unwrap_or(0);
         let is_current = |at: &Option<LogId>| at.is_some_and(|at| at.index + NEARLY_ALL >= last);
@@ -368,7 +365,7 @@ impl MetadataLog {
         self.change_members(self.raft.change_membership(voters, true)).await
     }
 
-    async fn change_members<T, E: std::fmt::Display>(
+    async fn change_members<T, E: fmt::Display>(
         &self,
         change: impl Future<Output = Result<T, E>>,
     ) -> Result<(), MemberError> {
@@ -411,6 +408,10 @@ impl MetadataLog {
                 Err(_) => return Err(ProposeError::TimedOut),
                 Ok(Ok(response)) => return Ok(response.data.0.unwrap_or(Err(ChangeRefused::NoChange))),
                 Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => forward,
+                // A later leader has replaced the entry here, but another node may still commit its copy.
+                Ok(Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)))) => {
+                    return Err(ProposeError::TimedOut);
+                }
                 Ok(Err(error)) => return Err(ProposeError::Stopped(error.to_string())),
             };
 
@@ -464,13 +465,12 @@ impl MetadataLog {
     /// that includes everything committed before the call. Returns `None` if leadership is not confirmed.
     pub async fn as_confirmed_leader(&self) -> Option<Arc<Metadata>> {
         self.vote_lease.begin_confirmation().await;
-        // Trigger the heartbeat now, so that it reaches the followers together with the confirmation. It goes to every
-        // learner too, so limit the rate: a new leader confirms once per round trip.
-        if self.beaten_at.lock().elapsed() >= HEARTBEAT / 2 {
-            *self.beaten_at.lock() = Instant::now();
-            self.raft.trigger().heartbeat().await.ok()?;
-        }
-        self.raft.ensure_linearizable().await.ok()?;
+
+        // The confirmation is a round of heartbeats.
+        *self.beaten_at.lock() = Instant::now();
+        let read = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(self.failure_timeout.raft_append());
+        self.raft.ensure_linearizable(read).await.ok()?;
+
         Some(self.committed.borrow().clone())
     }
 
@@ -491,10 +491,35 @@ impl MetadataLog {
     }
 }
 
+/// Returns openraft's settings. Its timers are off, because `beat` and `election.rs` replace them, so its intervals
+/// only serve as timeouts.
+fn config(failure_timeout: FailureTimeout) -> Config {
+    let millis = |duration: Duration| duration.as_millis() as u64;
+
+    Config {
+        cluster_name: "dcache".into(),
+        enable_tick: false,
+        enable_elect: false,
+        enable_heartbeat: false,
+        // A restarted leader would campaign without a pre-vote, and so depose its successor.
+        enable_leader_restore: Some(false),
+        // The timeout of an append.
+        heartbeat_interval: millis(failure_timeout.raft_append()),
+        // The timeout of a vote request, which must be the longer of the two.
+        election_timeout_min: millis(failure_timeout.raft_append()) + 1,
+        // A leader accepts proposals for this long after a quorum has responded.
+        election_timeout_max: millis(failure_timeout.raft_silence()),
+        install_snapshot_timeout: millis(failure_timeout.raft_snapshot()),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_INTERVAL),
+        max_in_snapshot_log_to_keep: ENTRIES_KEPT,
+        ..Config::default()
+    }
+}
+
 /// Triggers heartbeats periodically, unless a leadership confirmation has just sent one.
 ///
 /// Only a leader sends them, but every trigger also makes openraft publish its metrics.
-async fn beat(raft: Raft<TypeConfig>, beaten_at: Arc<Mutex<Instant>>, last_contact: Arc<Mutex<LeaderContact>>) {
+async fn beat(raft: Raft, beaten_at: Arc<Mutex<Instant>>, last_contact: Arc<Mutex<LeaderContact>>) {
     loop {
         let last = *beaten_at.lock();
         let is_led = last_contact.lock().is_some_and(|(_, at)| at.elapsed() < HEARTBEAT);
@@ -518,15 +543,16 @@ async fn beat(raft: Raft<TypeConfig>, beaten_at: Arc<Mutex<Instant>>, last_conta
 /// Spawns a task that derives [`Leadership`] from openraft's metrics. They are published at every heartbeat interval,
 /// so a silent leader is detected.
 fn follow(
-    raft: &Raft<TypeConfig>,
+    raft: &Raft,
+    sender: watch::Sender<Leadership>,
     me: NodeId,
     last_contact: Arc<Mutex<LeaderContact>>,
     vote_lease: Arc<VoteLease>,
     timeout: FailureTimeout,
-) -> watch::Receiver<Leadership> {
+) {
     let mut metrics = raft.metrics();
     let first = leadership(&metrics.borrow_and_update(), me, *last_contact.lock(), timeout);
-    let (sender, receiver) = watch::channel(first);
+    sender.send_replace(first);
 
     tokio::spawn(async move {
         while metrics.changed().await.is_ok() {
@@ -543,7 +569,7 @@ fn follow(
             });
         }
 
-        let why = match &metrics.borrow().running_state {
+        let why = match &metrics.borrow_watched().running_state {
             Err(Fatal::Stopped) => None,
             Err(fatal) => Some(fatal.to_string()),
             Ok(()) => Some("its task panicked".into()),
@@ -557,7 +583,6 @@ fn follow(
 
         sender.send_modify(|last| *last = Leadership { voters: last.voters.clone(), stopped, ..Leadership::default() });
     });
-    receiver
 }
 
 fn leadership(metrics: &LogMetrics, me: NodeId, last_contact: LeaderContact, timeout: FailureTimeout) -> Leadership {
@@ -566,7 +591,7 @@ fn leadership(metrics: &LogMetrics, me: NodeId, last_contact: LeaderContact, tim
         |leader: &NodeId| last_contact.is_some_and(|(node, at)| node == *leader && is_recent(at.elapsed()));
     let leader = metrics.current_leader.map(NodeId).filter(|leader| *leader == me || is_in_contact(leader));
     let is_me = leader == Some(me);
-    let acknowledged = metrics.millis_since_quorum_ack.map(Duration::from_millis);
+    let acknowledged = metrics.last_quorum_acked.map(|at| at.elapsed());
 
     Leadership {
         leader,

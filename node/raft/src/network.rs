@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! message    `Addressed` as JSON: the recipient, and an append, a vote, a pre-vote or a snapshot's metadata
-//!            a snapshot adds a newline and its whole JSON (openraft would send chunks as arrays of numbers)
+//!            a snapshot adds a newline and its whole JSON
 //! response   `LogResponse` as JSON
 //! ```
 //!
@@ -13,23 +13,22 @@
 use super::election::LeaderDetector;
 use super::state_machine::AppliedState;
 use super::vote_lease::VoteLease;
-use super::{LastResponses, LogId, RaftEntry, RaftId, RaftNode, TypeConfig, Vote};
+use super::{
+    HEARTBEAT, LastResponses, Leadership, LogId, Raft, RaftEntry, RaftId, RaftNode, Snapshot, SnapshotMeta, TypeConfig,
+    Vote,
+};
 use dcache_protocol::NodeId;
-use openraft::error::{
-    Fatal, InstallSnapshotError, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
-};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, SnapshotResponse,
-    VoteRequest, VoteResponse,
-};
-use openraft::{OptionalSend, Raft, Snapshot, SnapshotMeta};
+use openraft::OptionalSend;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{Fatal, NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::io::Cursor;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The maximum and initial number of entries per append message.
@@ -41,6 +40,9 @@ const APPEND_BYTES_MAX: usize = 1 << 20;
 
 /// The delay before retrying an unreachable node.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(200);
+
+/// The minimum interval between two heartbeats to a learner.
+const LEARNER_HEARTBEAT_INTERVAL: Duration = HEARTBEAT.checked_div(2).expect("the divisor is not zero");
 
 /// A request-response transport for Raft messages. Messages and responses are UTF-8.
 pub trait Transport: Send + Sync + 'static {
@@ -72,7 +74,7 @@ struct Addressed {
 #[serde(rename_all = "camelCase")]
 pub(super) enum LogMessage {
     Append(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<RaftId>),
+    Vote(VoteRequest<TypeConfig>),
     /// A pre-vote: asks whether the recipient would vote for a candidate whose log ends at `last`. The response is not
     /// binding.
     WouldVote {
@@ -81,7 +83,7 @@ pub(super) enum LogMessage {
     /// A snapshot's metadata. The snapshot's content follows the message.
     Snapshot {
         vote: Vote,
-        meta: SnapshotMeta<RaftId, RaftNode>,
+        meta: SnapshotMeta,
     },
 }
 
@@ -94,33 +96,52 @@ enum LogResponse<T> {
     Failed(String),
 }
 
+/// The response to [`LogMessage::Append`].
+#[derive(Serialize, Deserialize)]
+enum Appended {
+    Success,
+    /// The recipient lacks the entry that precedes those of the message.
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl From<AppendResult<TypeConfig>> for Appended {
+    fn from(result: AppendResult<TypeConfig>) -> Appended {
+        match result {
+            Ok(_) => Appended::Success,
+            Err(AppendError::Conflict { .. }) => Appended::Conflict,
+            Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote),
+        }
+    }
+}
+
 /// The response to [`LogMessage::Vote`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Voted {
-    response: VoteResponse<RaftId>,
+    response: VoteResponse<TypeConfig>,
     /// Milliseconds since the voter last confirmed a leader, or `None` if it never has.
     quiet_ms: Option<u64>,
 }
 
+#[derive(Clone)]
 pub struct Network {
     pub transport: Arc<dyn Transport>,
     pub vote_lease: Arc<VoteLease>,
     pub last_responses: LastResponses,
+    pub leadership: watch::Receiver<Leadership>,
 }
 
 pub struct RaftConnection {
-    transport: Arc<dyn Transport>,
-    vote_lease: Arc<VoteLease>,
-    last_responses: LastResponses,
+    network: Network,
     target: NodeId,
+    /// The earliest time of the next heartbeat to a learner. `None` if the connection is not for heartbeats.
+    next_heartbeat: Option<Instant>,
     /// The current limit on entries per message. It shrinks after each append without a response and grows after each
     /// response. With a fixed limit, a batch that is too slow to send or apply in time would be retried forever.
     batch_size: usize,
     /// Whether the last append with entries is still without a response. openraft may have cancelled it.
     awaits_response: bool,
-    /// Whether the target has rejected a probe, so that it needs entries from earlier terms.
-    is_behind: bool,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -128,14 +149,16 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_client(&mut self, target: RaftId, _node: &RaftNode) -> RaftConnection {
         RaftConnection {
-            transport: self.transport.clone(),
-            vote_lease: self.vote_lease.clone(),
-            last_responses: self.last_responses.clone(),
+            network: self.clone(),
             target: NodeId(target),
+            next_heartbeat: None,
             batch_size: INITIAL_BATCH_ENTRIES,
             awaits_response: false,
-            is_behind: false,
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: RaftId, node: &RaftNode) -> RaftConnection {
+        RaftConnection { next_heartbeat: Some(Instant::now()), ..self.new_client(target, node).await }
     }
 }
 
@@ -147,7 +170,7 @@ pub(super) async fn call<T: DeserializeOwned>(
     message: LogMessage,
     attached: &[u8],
     deadline: Duration,
-) -> Result<T, Unreachable> {
+) -> Result<T, Unreachable<TypeConfig>> {
     let unreachable = |why: String| Unreachable::new(&TransportError { why });
     let mut rpc = serde_json::to_vec(&Addressed { to, message }).map_err(|error| unreachable(error.to_string()))?;
     if !attached.is_empty() {
@@ -169,75 +192,68 @@ impl RaftConnection {
         message: LogMessage,
         attached: &[u8],
         deadline: Duration,
-    ) -> Result<T, Unreachable> {
-        call(&*self.transport, self.target, message, attached, deadline).await
+    ) -> Result<T, Unreachable<TypeConfig>> {
+        call(&*self.network.transport, self.target, message, attached, deadline).await
     }
 
-    /// Checks with an empty append whether the target already has the entries of `rpc` that earlier leaders wrote. If
-    /// so, returns the ID of the last one: by Raft's log matching property, the logs are equal up to there.
+    /// Delays a heartbeat to a learner if it follows the previous one closely.
     ///
-    /// A new openraft leader starts in the middle of its log, and would otherwise resend half of it to every node.
-    async fn probe(
-        &mut self,
-        rpc: &AppendEntriesRequest<TypeConfig>,
-        deadline: Duration,
-    ) -> Result<Option<LogId>, Unreachable> {
-        let old = rpc.entries.partition_point(|entry| entry.log_id.leader_id.term < rpc.vote.leader_id.term);
-        // A probe saves no round trip if the entries fit in the first batch.
-        if self.is_behind || old <= INITIAL_BATCH_ENTRIES {
-            return Ok(None);
+    /// openraft sends each leadership confirmation to every member, and a new leader confirms once per round trip. Only
+    /// the voters' responses count.
+    async fn pace_heartbeat(&mut self) {
+        let Some(due) = self.next_heartbeat else { return };
+
+        let is_voter = self.network.leadership.borrow().voters.contains(&self.target);
+        if !is_voter && Instant::now() < due {
+            tokio::time::sleep_until(due).await;
         }
-
-        let last = rpc.entries[old - 1].log_id;
-        let probe = AppendEntriesRequest { prev_log_id: Some(last), entries: Vec::new(), ..*rpc };
-        let response: AppendEntriesResponse<RaftId> = self.call(LogMessage::Append(probe), b"", deadline).await?;
-
-        self.last_responses.lock().insert(self.target.0, Instant::now());
-        self.is_behind = !response.is_success();
-        Ok(response.is_success().then_some(last))
+        self.next_heartbeat = Some(Instant::now() + LEARNER_HEARTBEAT_INTERVAL);
     }
 }
 
-impl RaftNetwork<TypeConfig> for RaftConnection {
+impl RaftNetworkV2<TypeConfig> for RaftConnection {
+    type SnapshotData = Vec<u8>;
+
     async fn append_entries(
         &mut self,
         mut rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<RaftId>, RPCError<RaftId, RaftNode, RaftError<RaftId>>> {
-        if let Some(last) = self.probe(&rpc, option.hard_ttl()).await? {
-            return Ok(AppendEntriesResponse::PartialSuccess(Some(last)));
-        }
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        self.pace_heartbeat().await;
 
         let has_entries = !rpc.entries.is_empty();
         if has_entries && std::mem::replace(&mut self.awaits_response, true) {
             self.batch_size = (self.batch_size / 4).max(1);
         }
 
-        let sent =
-            cut(&mut rpc.entries, self.batch_size).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+        cut(&mut rpc.entries, self.batch_size).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+        let previous = rpc.prev_log_id;
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
         let response = self.call(LogMessage::Append(rpc), b"", option.hard_ttl()).await?;
 
         if has_entries {
             self.awaits_response = false;
             self.batch_size = (self.batch_size * 2).min(MAX_BATCH_ENTRIES);
         }
-        self.last_responses.lock().insert(self.target.0, Instant::now());
+        self.network.last_responses.lock().insert(self.target.0, Instant::now());
 
-        Ok(match (response, sent) {
-            (AppendEntriesResponse::Success, Some(last)) => AppendEntriesResponse::PartialSuccess(Some(last)),
-            (response, _) => response,
-        })
+        match (response, previous) {
+            (Appended::Success, _) => Ok(Ok(last)),
+            (Appended::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote))),
+            (Appended::Conflict, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+            (Appended::Conflict, None) => Err(Unreachable::from_string("conflict at the start of the log").into()),
+        }
     }
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<RaftId>,
+        rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<RaftId>, RPCError<RaftId, RaftNode, RaftError<RaftId>>> {
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let term = rpc.vote.leader_id.term;
         let voted: Voted = self.call(LogMessage::Vote(rpc), b"", option.hard_ttl()).await?;
         if voted.response.vote_granted {
-            self.vote_lease.note_vote(term, voted.quiet_ms.map(Duration::from_millis));
+            self.network.vote_lease.note_vote(term, voted.quiet_ms.map(Duration::from_millis));
         }
         Ok(voted.response)
     }
@@ -245,37 +261,24 @@ impl RaftNetwork<TypeConfig> for RaftConnection {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<TypeConfig>,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
-    ) -> Result<SnapshotResponse<RaftId>, StreamingError<TypeConfig, Fatal<RaftId>>> {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let message = LogMessage::Snapshot { vote, meta: snapshot.meta };
-        let json = snapshot.snapshot.into_inner();
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            response = self.call(message, &json, option.hard_ttl()) => Ok(SnapshotResponse::new(response?)),
+            response = self.call(message, &snapshot.snapshot, option.hard_ttl()) => Ok(SnapshotResponse::new(response?)),
         }
     }
 
-    /// Never called, because snapshots are sent in one piece by `full_snapshot`.
-    async fn install_snapshot(
-        &mut self,
-        _rpc: InstallSnapshotRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<RaftId>, RPCError<RaftId, RaftNode, RaftError<RaftId, InstallSnapshotError>>>
-    {
-        let why = "snapshots are not sent in chunks".into();
-        Err(RPCError::Network(NetworkError::new(&TransportError { why })))
-    }
-
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(UNREACHABLE_PAUSE))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(UNREACHABLE_PAUSE)))
     }
 }
 
-/// Truncates `entries` to fit in one message. If any were removed, returns the ID of the last remaining entry.
-fn cut(entries: &mut Vec<RaftEntry>, most: usize) -> serde_json::Result<Option<LogId>> {
-    let is_cut = entries.len() > most;
+/// Truncates `entries` to fit in one message.
+fn cut(entries: &mut Vec<RaftEntry>, most: usize) -> serde_json::Result<()> {
     entries.truncate(most);
     let mut bytes = 0;
     // A single entry is sent regardless of its size, so skip measuring it. Most messages have at most one.
@@ -283,16 +286,16 @@ fn cut(entries: &mut Vec<RaftEntry>, most: usize) -> serde_json::Result<Option<L
         bytes += serde_json::to_vec(&entries[index])?.len();
         if index > 0 && bytes > APPEND_BYTES_MAX {
             entries.truncate(index);
-            return Ok(Some(entries[index - 1].log_id));
+            break;
         }
     }
-    Ok(entries.last().filter(|_| is_cut).map(|entry| entry.log_id))
+    Ok(())
 }
 
 /// Handles a message from another node. Returns the response, and the sender's ID if the message was accepted as coming
 /// from the leader.
 pub async fn respond(
-    raft: &Raft<TypeConfig>,
+    raft: &Raft,
     me: NodeId,
     vote_lease: &VoteLease,
     detector: &LeaderDetector,
@@ -310,26 +313,29 @@ pub async fn respond(
 
     match message {
         LogMessage::Append(rpc) => {
-            let leader = rpc.vote.leader_id().voted_for().map(NodeId);
+            let leader = NodeId(rpc.vote.leader_id.node_id);
             let _hearing = vote_lease.leader_guard().await;
-            let response = raft.append_entries(rpc).await;
-            let is_in_contact =
-                matches!(&response, Ok(response) if !matches!(response, AppendEntriesResponse::HigherVote(_)));
+            let response = raft.append_entries(rpc).await.map(Appended::from);
+            let is_in_contact = matches!(response, Ok(Appended::Success | Appended::Conflict));
             if is_in_contact {
                 vote_lease.note_confirmed();
             }
-            (encode_response(response), leader.filter(|_| is_in_contact))
+            (encode_response(response), is_in_contact.then_some(leader))
         }
-        LogMessage::Vote(rpc) => {
+        LogMessage::Vote(mut rpc) => {
             let Some((_alone, quiet)) = vote_lease.vote().await else {
                 return (failed("vote rejected: a leader was confirmed too recently".into()), None);
             };
+
+            // The vote lease has allowed the vote. openraft waives its own lease for a transfer by the current leader.
+            rpc.leadership_transfer_from = Some(raft.metrics().borrow_watched().vote);
+
             let quiet_ms = quiet.map(|quiet| quiet.as_millis() as u64);
             (encode_response(raft.vote(rpc).await.map(|response| Voted { response, quiet_ms })), None)
         }
         LogMessage::WouldVote { last } => {
             let would = detector.would_vote(vote_lease, last);
-            (encode_response(Ok::<_, Fatal<RaftId>>(would)), None)
+            (encode_response(Ok::<_, Fatal<TypeConfig>>(would)), None)
         }
         LogMessage::Snapshot { vote, meta } => {
             // Validate the snapshot first. openraft treats a failed installation as a disk failure and stops.
@@ -337,11 +343,11 @@ pub async fn respond(
                 return (failed(format!("invalid snapshot: {why}")), None);
             }
 
-            let leader = vote.leader_id().voted_for().map(NodeId);
-            let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(attached.to_vec())) };
+            let leader = NodeId(vote.leader_id.node_id);
+            let snapshot = Snapshot { meta, snapshot: attached.to_vec() };
             let response = raft.install_full_snapshot(vote, snapshot).await.map(|response| response.vote);
             let is_in_contact = response.as_ref().is_ok_and(|theirs| *theirs == vote);
-            (encode_response(response), leader.filter(|_| is_in_contact))
+            (encode_response(response), is_in_contact.then_some(leader))
         }
     }
 }
@@ -361,12 +367,13 @@ fn failed(why: String) -> Vec<u8> {
 mod tests {
     use super::*;
     use dcache_cluster::metadata::Command;
-    use openraft::{CommittedLeaderId, EntryPayload};
+    use openraft::EntryPayload;
+    use openraft::testing::log_id;
 
     fn entry(index: u64, bytes: usize) -> RaftEntry {
         let command = Command::DeleteNamespace { name: "x".repeat(bytes) };
         RaftEntry {
-            log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
+            log_id: log_id::<TypeConfig>(1, 1, index),
             payload: EntryPayload::Normal(super::super::Stamped { at_unix_ms: 0, command }),
         }
     }
@@ -376,14 +383,14 @@ mod tests {
         let cut_to = |sizes: &[usize]| {
             let mut entries: Vec<RaftEntry> =
                 sizes.iter().zip(1..).map(|(bytes, index)| entry(index, *bytes)).collect();
-            let last = cut(&mut entries, 3).expect("entries serialise to JSON");
-            (entries.len(), last.map(|id| id.index))
+            cut(&mut entries, 3).expect("entries serialise to JSON");
+            entries.len()
         };
-        assert_eq!(cut_to(&[]), (0, None));
-        assert_eq!(cut_to(&[10, 20, 30]), (3, None));
-        assert_eq!(cut_to(&[10, 20, 30, 40]), (3, Some(3)));
-        assert_eq!(cut_to(&[3 * APPEND_BYTES_MAX]), (1, None));
-        assert_eq!(cut_to(&[3 * APPEND_BYTES_MAX, 1]), (1, Some(1)));
-        assert_eq!(cut_to(&[APPEND_BYTES_MAX / 2, APPEND_BYTES_MAX / 3, APPEND_BYTES_MAX / 3]), (2, Some(2)));
+        assert_eq!(cut_to(&[]), 0);
+        assert_eq!(cut_to(&[10, 20, 30]), 3);
+        assert_eq!(cut_to(&[10, 20, 30, 40]), 3);
+        assert_eq!(cut_to(&[3 * APPEND_BYTES_MAX]), 1);
+        assert_eq!(cut_to(&[3 * APPEND_BYTES_MAX, 1]), 1);
+        assert_eq!(cut_to(&[APPEND_BYTES_MAX / 2, APPEND_BYTES_MAX / 3, APPEND_BYTES_MAX / 3]), 2);
     }
 }

@@ -7,14 +7,15 @@
 
 use super::directory::LogDirectory;
 use super::wal::{StoreError, crc32};
-use super::{Applied, LogId, LogMembership, RaftEntry, RaftId, RaftNode, Stamped, StorageError, TypeConfig};
+use super::{Applied, LogId, LogMembership, RaftEntry, RaftId, Snapshot, SnapshotMeta, Stamped, TypeConfig};
 use dcache_cluster::metadata::Metadata;
-use openraft::storage::{RaftStateMachine, Snapshot};
-use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError};
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::io::{self, Cursor};
+use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -26,8 +27,6 @@ const SNAPSHOTS_KEPT: usize = 2;
 const EPOCHS_AHEAD: u64 = 1_000_000;
 
 const HEADER: &str = "dcache-snapshot 1 ";
-
-type SnapshotMeta = openraft::SnapshotMeta<RaftId, RaftNode>;
 
 /// One node's state machine. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -60,8 +59,7 @@ impl AppliedState {
     }
 
     fn meta(&self) -> SnapshotMeta {
-        let snapshot_id = self.applied.map_or("empty".into(), |id| format!("{}-{}", id.leader_id, id.index));
-        SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone(), snapshot_id }
+        SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
     }
 }
 
@@ -90,7 +88,7 @@ impl StateMachine {
             }
         }
 
-        let membership = openraft::Membership::new(vec![BTreeSet::from([me])], None);
+        let membership = openraft::Membership::new_with_defaults(vec![BTreeSet::from([me])], []);
         inner.state.applied = Some(at);
         inner.state.membership = LogMembership::new(Some(at), membership);
         // Advance the epoch, so that nodes that had applied more changes do not treat this metadata as stale.
@@ -169,6 +167,17 @@ fn header(json: &[u8]) -> String {
 }
 
 impl StateMachine {
+    fn apply_and_publish(&self, entries: impl IntoIterator<Item = RaftEntry>) -> Vec<Applied> {
+        let mut inner = self.inner.lock();
+        let before = inner.state.metadata.epoch;
+        let results = entries.into_iter().map(|entry| inner.state.apply(entry)).collect();
+
+        if inner.state.metadata.epoch != before {
+            inner.published.send_replace(inner.state.metadata.clone());
+        }
+        results
+    }
+
     /// Writes a snapshot durably. It becomes the one sent to other nodes, unless a newer one exists.
     async fn keep(&self, meta: SnapshotMeta, json: Vec<u8>) -> io::Result<()> {
         let json = Arc::new(json);
@@ -187,49 +196,41 @@ impl StateMachine {
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = Vec<u8>;
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, LogMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, LogMembership)> {
         let inner = self.inner.lock();
         Ok((inner.state.applied, inner.state.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Applied>, StorageError>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = RaftEntry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut inner = self.inner.lock();
-        let before = inner.state.metadata.epoch;
-        let results = entries.into_iter().map(|entry| inner.state.apply(entry)).collect();
-        if inner.state.metadata.epoch != before {
-            inner.published.send_replace(inner.state.metadata.clone());
+        let (entries, responders): (Vec<_>, Vec<_>) = entries.try_collect().await?;
+
+        // The changes are published before any proposer learns its result.
+        let results = self.apply_and_publish(entries);
+        for (responder, result) in responders.into_iter().zip(results) {
+            if let Some(responder) = responder {
+                responder.send(result);
+            }
         }
-        Ok(results)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         Builder { state: self.inner.lock().state.clone(), machine: self.clone() }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError> {
-        let json = snapshot.into_inner();
-        let failed = |why: String| StorageIOError::read_snapshot(Some(meta.signature()), AnyError::error(why));
-        let state = AppliedState::read(&json).map_err(failed)?;
-        if (state.applied, &state.membership) != (meta.last_log_id, &meta.last_membership) {
-            return Err(failed("the snapshot's content does not match its metadata".into()).into());
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, json: Vec<u8>) -> io::Result<()> {
+        let state = AppliedState::read(&json).map_err(io::Error::other)?;
+        if state.meta() != *meta {
+            return Err(io::Error::other("the snapshot's content does not match its metadata"));
         }
 
-        let kept = self.keep(meta.clone(), json).await;
-        kept.map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), &error))?;
+        self.keep(meta.clone(), json).await?;
 
         let mut inner = self.inner.lock();
         inner.published.send_replace(state.metadata.clone());
@@ -237,9 +238,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let newest = self.inner.lock().snapshots.newest.clone();
-        Ok(newest.map(|(meta, json)| Snapshot { meta, snapshot: Box::new(Cursor::new(json.to_vec())) }))
+        Ok(newest.map(|(meta, json)| Snapshot { meta, snapshot: json.to_vec() }))
     }
 }
 
@@ -266,12 +267,13 @@ pub struct Builder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
+    type SnapshotData = Vec<u8>;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let meta = self.state.meta();
-        let failed = |error: io::Error| StorageIOError::write_snapshot(Some(meta.signature()), &error);
-        let json = serde_json::to_vec(&self.state).map_err(io::Error::from).map_err(failed)?;
-        self.machine.keep(meta.clone(), json.clone()).await.map_err(failed)?;
-        Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(json)) })
+        let json = serde_json::to_vec(&self.state)?;
+        self.machine.keep(meta.clone(), json.clone()).await?;
+        Ok(Snapshot { meta, snapshot: json })
     }
 }
 
@@ -280,7 +282,7 @@ mod tests {
     use super::*;
     use dcache_cluster::metadata::Command;
     use dcache_protocol::{Epoch, Match, NamespaceSpec};
-    use openraft::CommittedLeaderId;
+    use openraft::testing::log_id;
     use std::fs;
     use std::path::Path;
 
@@ -290,7 +292,7 @@ mod tests {
         let spec = NamespaceSpec { name, matches, ..NamespaceSpec::default_namespace() };
         let payload =
             EntryPayload::Normal(Stamped { at_unix_ms: 0, command: Command::SetNamespace { spec: Box::new(spec) } });
-        RaftEntry { log_id: LogId::new(CommittedLeaderId::new(1, 1), index), payload }
+        RaftEntry { log_id: log_id::<TypeConfig>(1, 1, index), payload }
     }
 
     fn run(test: impl Future<Output = ()>) {
@@ -304,7 +306,7 @@ mod tests {
     async fn snapshots(dir: &Path, count: u64) -> StateMachine {
         let mut machine = StateMachine::open(files(dir)).expect("opens");
         for index in 1..=count {
-            machine.apply([entry(index)]).await.expect("applies");
+            machine.apply_and_publish([entry(index)]);
             machine.get_snapshot_builder().await.build_snapshot().await.expect("builds");
         }
         machine
@@ -314,12 +316,12 @@ mod tests {
     fn only_changes_are_published() {
         run(async {
             let dir = tempfile::tempdir().expect("temporary directory");
-            let mut machine = StateMachine::open(files(dir.path())).expect("opens");
+            let machine = StateMachine::open(files(dir.path())).expect("opens");
             let mut watch = machine.watch();
             let blank = RaftEntry { payload: EntryPayload::Blank, ..entry(1) };
-            assert_eq!(machine.apply([blank]).await.expect("applies"), [Applied(None)]);
+            assert_eq!(machine.apply_and_publish([blank]), [Applied(None)]);
             assert!(!watch.has_changed().expect("open"));
-            let results = machine.apply([entry(2), entry(3)]).await.expect("applies");
+            let results = machine.apply_and_publish([entry(2), entry(3)]);
             assert_eq!(results, [Applied(Some(Ok(Epoch(1)))), Applied(Some(Ok(Epoch(2))))]);
             assert_eq!(watch.borrow_and_update().epoch, Epoch(2));
         });
@@ -351,7 +353,7 @@ mod tests {
             let dir = tempfile::tempdir().expect("temporary directory");
             let mut machine = snapshots(dir.path(), 1).await;
             let mut earlier = machine.get_snapshot_builder().await;
-            machine.apply([entry(2)]).await.expect("applies");
+            machine.apply_and_publish([entry(2)]);
             machine.get_snapshot_builder().await.build_snapshot().await.expect("builds");
             earlier.build_snapshot().await.expect("builds");
             let current = machine.get_current_snapshot().await.expect("reads").expect("snapshot exists");
@@ -365,7 +367,7 @@ mod tests {
             let dir = tempfile::tempdir().expect("temporary directory");
             let mut machine = snapshots(dir.path(), 1).await;
             let good = machine.get_current_snapshot().await.expect("reads").expect("snapshot exists");
-            let text = String::from_utf8(good.snapshot.into_inner()).expect("JSON");
+            let text = String::from_utf8(good.snapshot).expect("JSON");
             AppliedState::read(text.as_bytes()).expect("valid snapshot");
             AppliedState::read(text.replace("\"partitions\":1,", "\"partitions\":2,").as_bytes())
                 .expect_err("partition count does not match the table");

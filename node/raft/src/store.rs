@@ -14,10 +14,9 @@
 use super::directory::LogDirectory;
 use super::state_machine::Snapshots;
 use super::wal::{StoreError, Wal, crc32};
-use super::{LogId, RaftEntry, StorageError, TypeConfig, Vote};
-use openraft::StorageIOError;
-use openraft::storage::{LogFlushed, LogState, RaftLogReader, RaftLogStorage};
-use openraft::{OptionalSend, RaftLogId};
+use super::{LogId, RaftEntry, TypeConfig, Vote};
+use openraft::OptionalSend;
+use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -221,17 +220,21 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<RaftEntry>, StorageError> {
+    ) -> io::Result<Vec<RaftEntry>> {
         Ok(self.content.lock().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.content.lock().vote)
     }
 }
 
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogStore;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let content = self.content.lock();
-        let last = content.entries.last_key_value().map(|(_, entry)| *entry.get_log_id());
+        let last = content.entries.last_key_value().map(|(_, entry)| entry.log_id);
         Ok(LogState { last_purged_log_id: content.purged, last_log_id: last.or(content.purged) })
     }
 
@@ -239,49 +242,41 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        let saved = self.change(LogRecord::Vote(*vote)).await;
-        saved.map_err(|error| StorageIOError::write_vote(&error).into())
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.change(LogRecord::Vote(*vote)).await
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.content.lock().vote)
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        let saved = self.on_disk(move |store| write_hint(&store.dir, committed)).await;
-        saved.map_err(|error| StorageIOError::write(&error))?;
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        self.on_disk(move |store| write_hint(&store.dir, committed)).await?;
         self.content.lock().committed = committed;
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.content.lock().committed)
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let record = LogRecord::Append(entries.into_iter().collect());
-        self.change(record).await.map_err(|error| StorageIOError::write_logs(&error))?;
-        callback.log_io_completed(Ok(()));
+        self.change(record).await?;
+        callback.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let truncated = self.change(LogRecord::Truncate(log_id.index)).await;
-        truncated.map_err(|error| StorageIOError::write_logs(&error).into())
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.change(LogRecord::Truncate(last.map_or(0, |last| last.index + 1))).await
     }
 
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let failed = |error: io::Error| StorageError::from(StorageIOError::write_logs(&error));
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         let mut content = self.content.lock().clone();
-        content.change(LogRecord::Purge(log_id)).map_err(io::Error::other).map_err(failed)?;
+        content.change(LogRecord::Purge(log_id)).map_err(io::Error::other)?;
 
         if self.awaits_snapshots {
-            self.until_snapshot(log_id.index).await.map_err(failed)?;
+            self.until_snapshot(log_id.index).await?;
         }
 
         let replace = move |store: &LogStore| {
@@ -289,18 +284,19 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             *store.content.lock() = content;
             Ok(())
         };
-        self.on_disk(replace).await.map_err(failed)
+        self.on_disk(replace).await
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use openraft::EntryPayload;
     use openraft::storage::RaftLogStorageExt;
-    use openraft::{CommittedLeaderId, EntryPayload};
+    use openraft::testing::log_id;
 
     fn id(index: u64) -> LogId {
-        LogId::new(CommittedLeaderId::new(1, 1), index)
+        log_id::<TypeConfig>(1, 1, index)
     }
 
     fn entries(indexes: std::ops::Range<u64>) -> Vec<RaftEntry> {
@@ -326,7 +322,7 @@ mod tests {
             let mut store = open(&dir);
             store.save_vote(&Vote::new(3, 7)).await.expect("saves");
             store.blocking_append(entries(0..10)).await.expect("appends");
-            store.truncate(id(7)).await.expect("truncates");
+            store.truncate_after(Some(id(6))).await.expect("truncates");
             store.blocking_append(entries(7..9)).await.expect("appends");
             store.save_committed(Some(id(6))).await.expect("saves");
             for purged in [false, true] {

@@ -5,7 +5,7 @@ use dcache_base::disk::{Disk, FileWriter, LocalDisk, ReadableFile, WritableFile}
 use dcache_cluster::placement::{Assignment, Candidate, place};
 use dcache_protocol::control::ClusterSpec;
 use dcache_protocol::{Addresses, Incarnation, Match, NamespaceSpec, NodeRecord};
-use openraft::testing::{StoreBuilder, Suite};
+use openraft::testing::log::{StoreBuilder, Suite};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 struct Fresh;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Fresh {
-    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), openraft::StorageError<TypeConfig>> {
         let dir = temporary();
         let store = LogStore::open(files(dir.path())).expect("opens");
         let state = StateMachine::open(files(dir.path())).expect("opens");
@@ -26,7 +26,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Fresh {
 
 #[test]
 fn store_passes_openraft_test_suite() {
-    Suite::test_all(Fresh).expect("conforms");
+    run(async { Suite::test_all(Fresh).await.expect("conforms") });
 }
 
 /// The timeout for every wait. It is generous because the machine may be busy.
@@ -55,6 +55,8 @@ struct TestNetwork {
     moved: Mutex<BTreeMap<NodeId, NodeId>>,
     /// The delay per appended entry for each slow node.
     slow: Mutex<BTreeMap<NodeId, Duration>>,
+    /// The delay of every message.
+    latency: Mutex<Duration>,
 }
 
 struct TestTransport {
@@ -78,6 +80,10 @@ impl Transport for TestTransport {
             if [from, to].iter().any(|node| network.stalled.lock().contains(node)) {
                 tokio::time::sleep(deadline).await;
                 return Err(unreachable());
+            }
+            let latency = *network.latency.lock();
+            if !latency.is_zero() {
+                tokio::time::sleep(latency).await;
             }
             let slow = network.slow.lock().get(&to).copied();
             if let Some(each) = slow {
@@ -454,8 +460,8 @@ fn partitioned_leader_discards_uncommitted_entries() {
         nodes.network.cut.lock().clear();
         nodes.sees(leader, "kept").await;
         let response = in_time(lost).await.expect("task completes");
-        let forward = response.expect_err("the write was not committed");
-        assert!(forward.forward_to_leader::<RaftNode>().is_some(), "{forward}");
+        let error = response.expect_err("the write was not committed");
+        assert!(matches!(error.api_error(), Some(ClientWriteError::LogEntryDiscarded(_))), "{error}");
         assert!(!nodes.log(leader).committed().borrow().namespaces.contains_key("lost"));
     });
 }
@@ -501,7 +507,7 @@ fn learner_catches_up_by_snapshot_and_becomes_voter() {
         assert!(files.map(|file| file.file_name()).any(|name| name.to_string_lossy().starts_with("snapshot-0")));
         let known = nodes.knows(2, |known| known.leader == Some(NodeId(1))).await;
         assert_eq!(
-            (known.voters.len(), nodes.log(2).raft.metrics().borrow().membership_config.nodes().count()),
+            (known.voters.len(), nodes.log(2).raft.metrics().borrow_watched().membership_config.nodes().count()),
             (1, 2)
         );
 
@@ -510,7 +516,7 @@ fn learner_catches_up_by_snapshot_and_becomes_voter() {
         nodes.log(1).set_voters(&[NodeId(2)].into()).await.expect("commits");
         let known = nodes.knows(2, |known| known.is_me && known.has_quorum()).await;
         assert_eq!(
-            (known.voters.len(), nodes.log(2).raft.metrics().borrow().membership_config.nodes().count()),
+            (known.voters.len(), nodes.log(2).raft.metrics().borrow_watched().membership_config.nodes().count()),
             (1, 2),
             "a demoted voter remains a learner"
         );
@@ -581,7 +587,7 @@ fn log_without_covering_snapshot_fails_to_open() {
             nodes.propose(set(&format!("n{number}"))).await.expect("commits");
         }
         let purged = async {
-            while nodes.log(1).raft.metrics().borrow().purged.is_none() {
+            while nodes.log(1).raft.metrics().borrow_watched().purged.is_none() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
@@ -691,16 +697,27 @@ async fn election_time(nodes: &Nodes, leader: u64) -> Duration {
 
 #[tokio::test(start_paused = true)]
 async fn raised_timeout_delays_replacing_a_silent_leader() {
-    runtime::seed(1);
+    jitter::seed(1);
     let (nodes, leader) = patient_voters().await;
     let took = election_time(&nodes, leader).await;
     assert!(took > Duration::from_secs(10) && took <= nodes.failure_timeout.lease(), "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]
+async fn raised_timeout_allows_proposals_with_slow_voters() {
+    jitter::seed(1);
+    let (nodes, leader) = patient_voters().await;
+    *nodes.network.latency.lock() = 3 * ELECTION.1;
+    tokio::time::sleep(10 * ELECTION.1).await;
+
+    let result = nodes.log(leader).propose(set("a"), DEADLINE).await;
+    assert!(matches!(result, Ok(Ok(_))), "{result:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn stopping_leader_is_replaced_before_leases_expire() {
     for seed in 0..20 {
-        runtime::seed(seed);
+        jitter::seed(seed);
         let (nodes, leader) = patient_voters().await;
         let stopping = Command::SetStopping { node: NodeId(leader), incarnation: Incarnation(leader) };
         let epoch = nodes.propose(stopping).await.expect("commits");
@@ -717,7 +734,7 @@ async fn stopping_leader_is_replaced_before_leases_expire() {
 
 #[tokio::test(start_paused = true)]
 async fn raised_timeout_does_not_delay_election_after_restart() {
-    runtime::seed(1);
+    jitter::seed(1);
     let (nodes, leader) = patient_voters().await;
     for id in 1..=3 {
         nodes.stop(id).await;
@@ -733,7 +750,7 @@ async fn raised_timeout_does_not_delay_election_after_restart() {
 #[tokio::test(start_paused = true)]
 async fn stalled_leader_is_replaced_in_one_election() {
     for seed in 0..20 {
-        runtime::seed(seed);
+        jitter::seed(seed);
         let nodes = Nodes::voting(3).await;
         let old = nodes.leader().await;
         for id in others(old) {
@@ -761,7 +778,7 @@ async fn stalled_leader_is_replaced_in_one_election() {
 #[tokio::test(start_paused = true)]
 async fn voter_that_lost_elections_can_still_win() {
     for seed in 0..dcache_test_size::sized(4, 40) {
-        runtime::seed(seed);
+        jitter::seed(seed);
         let nodes = Nodes::voting(3).await;
         let mut leader = nodes.leader().await;
         let [awaited, _] = others(leader);

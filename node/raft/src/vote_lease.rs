@@ -7,8 +7,8 @@
 //! Each voter reports with its vote how long ago it last confirmed a leader. The most recent of these times is
 //! therefore no earlier than any previous confirmation, or any node heartbeat that such a confirmation acknowledged.
 //!
-//! openraft's followers refuse to vote for a while after contact with their leader. openraft does not apply that rule
-//! to a recently confirmed leader or to a restarted voter, so this module does.
+//! A voter refuses to vote for a while after it has confirmed a leader or restarted. This replaces openraft's rule,
+//! which would last for the whole failure timeout, even after a restart or the leader's graceful shutdown.
 
 use super::ELECTION;
 use dcache_cluster::mutant::{Rule, is_broken};

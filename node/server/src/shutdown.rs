@@ -10,7 +10,6 @@ use dcache_node_io::state::StopPhase;
 use dcache_node_io::telemetry;
 use dcache_protocol::NodeId;
 use dcache_state::saves::Shutdown;
-use std::convert::Infallible;
 use std::io::IsTerminal;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -199,7 +198,7 @@ pub async fn wait_and_stop(
 }
 
 /// Keeps systemd from killing the process while its final save makes progress.
-async fn report_progress(cluster: &Cluster) -> Infallible {
+async fn report_progress(cluster: &Cluster) -> ! {
     let mut reported = cluster.shared.store.bytes_written();
 
     loop {

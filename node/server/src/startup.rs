@@ -389,7 +389,7 @@ fn new_core(
             clients_max,
             seed: process::random_u64().context("cannot generate a random seed")?,
             hash_seed: None,
-            fill_secret: |bytes| rand::RngCore::fill_bytes(&mut rand::thread_rng(), bytes),
+            fill_secret: |bytes| rand::fill(bytes),
             process_id: std::process::id(),
         },
         Arc::new(metadata.clone()),

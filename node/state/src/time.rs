@@ -115,7 +115,7 @@ impl Time {
         // that the clock was set back, so accept the clock's value.
         let next =
             |last_us: u64| Some(if last_us >= now_us && last_us - now_us < 1_000_000 { last_us + 1 } else { now_us });
-        match self.last_issued_us.fetch_update(Relaxed, Relaxed, next) {
+        match self.last_issued_us.try_update(Relaxed, Relaxed, next) {
             Ok(last_us) | Err(last_us) => next(last_us).unwrap_or(now_us),
         }
     }

@@ -82,7 +82,7 @@ pub async fn attributes(data: &mut Data, database: u16, names: &[Vec<u8>]) -> Re
         requests.extend([vec![&b"TYPE"[..], name], vec![b"PTTL", name], vec![b"MEMORY", b"USAGE", name]]);
     }
     let replies = data.pipeline(&requests).await.map_err(describe)?;
-    let keys = names.iter().zip(replies.chunks_exact(3)).map(|(name, replies)| ListedKey {
+    let keys = names.iter().zip(replies.as_chunks::<3>().0).map(|(name, replies)| ListedKey {
         key: KeyRef { database, name: name.clone() },
         kind: super::checked(replies[0].clone()).ok().map(|kind| text(&kind)),
         ttl_ms: replies[1].as_integer(),

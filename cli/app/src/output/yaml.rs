@@ -18,7 +18,8 @@ pub fn to_yaml(value: &dyn Printable) -> anyhow::Result<String> {
     let mut quoted = String::with_capacity(text.len());
     let mut copied = 0;
     for event in Parser::new_from_str(&text) {
-        if let (Event::Scalar(scalar, ScalarStyle::Plain | ScalarStyle::SingleQuoted, ..), span) = event?
+        if let (Event::Scalar { value: scalar, style, .. }, span) = event?
+            && matches!(style, ScalarStyle::Plain { .. } | ScalarStyle::SingleQuoted { .. })
             && scalar.contains(is_unsafe_to_display)
             && let Some(range) = span.byte_range()
         {

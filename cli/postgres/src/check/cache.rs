@@ -189,7 +189,7 @@ impl<'a> Cache<'a> {
         if namespace.fills_ms.is_none() {
             // The guard must not apply to the sessions and locks in the default namespace.
             let is_shared = name == DEFAULT && kind != NameKind::Tag;
-            let command = self.set_command(Some(namespace).filter(|_| !is_shared), prefix);
+            let command = self.set_command((!is_shared).then_some(namespace), prefix);
 
             let keys = if is_shared { format!(", which holds {prefix}*,") } else { String::new() };
             let message =

@@ -3,7 +3,6 @@
 use crate::postgres::{Feedback, Lsn, PgError};
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 /// Time by which the nodes have synced an invalidation to disk.
@@ -27,7 +26,7 @@ impl Confirmations {
     }
 
     /// Sends feedback until the connection fails.
-    pub async fn send(&self, mut feedback: Feedback) -> Result<Infallible, PgError> {
+    pub async fn send(&self, mut feedback: Feedback) -> Result<!, PgError> {
         let mut confirmed = Lsn::default();
 
         loop {

@@ -7,7 +7,6 @@ use dcache_protocol::source::{Heartbeat, SOURCE_TEXT_BYTES_MAX, SourceRecord, So
 use dcache_protocol::time::rfc3339;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Notify;
 
@@ -139,7 +138,7 @@ impl Progress {
     }
 
     /// Sends a heartbeat every second, and whenever the state changes.
-    pub async fn send_heartbeats(&self, control: &Control) -> Infallible {
+    pub async fn send_heartbeats(&self, control: &Control) -> ! {
         loop {
             let sent_at = Instant::now();
             let reply = match self.send_heartbeat(control).await {

@@ -149,7 +149,9 @@ impl<'a> Pump<'a> {
             Event::Data { sent_at_us, payload } => (sent_at_us, payload),
             // Confirming this position lets the WAL of other tables and databases go.
             Event::Keepalive(position) => {
-                self.complete_until = self.complete_until.max(Some(position).filter(|_| !self.is_in_transaction));
+                if !self.is_in_transaction {
+                    self.complete_until = self.complete_until.max(Some(position));
+                }
                 return Ok(());
             }
         };

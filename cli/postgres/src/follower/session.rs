@@ -11,7 +11,6 @@ use crate::check::{self, Server, Setup};
 use crate::postgres::{Connection, Host, Mode, PgError, SqlState};
 use dcache_app::error::{CliError, Result};
 use dcache_protocol::source::{SourceIdentity, SourceState};
-use std::convert::Infallible;
 use std::time::Duration;
 
 /// Interval at which the slot's lag is read, which also detects a lost server.
@@ -97,7 +96,7 @@ async fn identify(
 }
 
 /// Fails once the server no longer responds. Creating a slot has no time limit, so it would never notice that.
-async fn probe(follower: &Follower, host: &Host, server: &Server) -> Result<Infallible> {
+async fn probe(follower: &Follower, host: &Host, server: &Server) -> Result<!> {
     tokio::time::sleep(WATCH_INTERVAL).await;
     let mut connection = open_beside(follower, host, server, Mode::Query).await?;
 

@@ -195,7 +195,7 @@ impl<'a> Input<'a> {
 mod tests {
     use super::*;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     const UPDATE: &[u8] = b"U\0\0\0\x07K\0\x02t\0\0\0\x011nN\0\x02t\0\0\0\x012u";
 
@@ -236,9 +236,9 @@ mod tests {
 
         for round in 0..50_000 {
             let mut bytes = MESSAGES[round % MESSAGES.len()].to_vec();
-            for _ in 0..random.gen_range(1..4) {
-                let at = random.gen_range(0..bytes.len());
-                bytes[at] = [0, 0xff, b't', random.r#gen()][random.gen_range(0..4)];
+            for _ in 0..random.random_range(1..4) {
+                let at = random.random_range(0..bytes.len());
+                bytes[at] = [0, 0xff, b't', random.random()][random.random_range(0..4)];
             }
             accepted += usize::from(decode(&bytes).is_ok());
         }

@@ -3,7 +3,7 @@
 use crate::args::bench::Workload;
 use dcache_protocol::resp::value::encode_request;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_distr::Zipf;
 use std::io::Write as _;
 use std::time::Duration;
@@ -78,12 +78,12 @@ impl RequestGenerator {
     pub fn add(&mut self, data: &Dataset, out: &mut Vec<u8>) -> bool {
         let key = match self.ranks {
             Some(ranks) => self.rng.sample(ranks) as u32 - 1,
-            None => self.rng.gen_range(0..self.keys),
+            None => self.rng.random_range(0..self.keys),
         };
         let is_read = match self.workload {
             Workload::Read => true,
             Workload::Write => false,
-            Workload::Mixed => self.rng.gen_range(0..WRITE_EACH) > 0,
+            Workload::Mixed => self.rng.random_range(0..WRITE_EACH) > 0,
         };
         match is_read {
             true => data.get(key, out),

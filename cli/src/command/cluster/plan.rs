@@ -289,7 +289,10 @@ fn parse(text: &str) -> std::result::Result<Plan, String> {
     dcache_base::yaml::check_unquoted(text)?;
 
     // Allow only as many YAML nodes as the largest plan needs. Plans do not use aliases.
-    let options = serde_yaml::options! { budget: serde_yaml::budget! { max_nodes: 1_000_000, max_events: 2_000_000 } };
+    let options = serde_yaml::options! {
+        budget: serde_yaml::budget! { max_nodes: 1_000_000, max_events: 2_000_000 },
+        coerce_quoted_scalars: true,
+    };
     let mut fields: serde_json::Map<String, serde_json::Value> =
         serde_yaml::from_str_with_options(text, options).map_err(|error| error.to_string())?;
     for (name, wanted) in [("apiVersion", API_VERSION), ("kind", "Plan")] {

@@ -132,7 +132,7 @@ async fn by_id(gateway: &mut GatewayClient, key: &[u8]) -> Result<Vec<Vec<Value>
         let entries = page.as_slice().ok_or_else(|| unexpected(&page))?;
         for entry in entries {
             let Some([id, Value::Array(fields)]) = entry.as_slice() else { return Err(unexpected(entry)) };
-            rows.extend(fields.chunks_exact(2).map(|pair| [std::slice::from_ref(id), pair].concat()));
+            rows.extend(fields.as_chunks::<2>().0.iter().map(|pair| [std::slice::from_ref(id), pair].concat()));
             start = [b"(", bytes(id)].concat();
         }
 

@@ -244,7 +244,9 @@ fn text(value: &Value) -> String {
 }
 
 fn pairs(value: &Value) -> Fields {
-    value.as_slice().unwrap_or_default().chunks_exact(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect()
+    let (pairs, _) = value.as_slice().unwrap_or_default().as_chunks();
+
+    pairs.iter().map(|[name, value]| (text(name), text(value))).collect()
 }
 
 /// Returns a number from a list such as `calls=3,usec=9`.

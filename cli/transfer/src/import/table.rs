@@ -10,7 +10,7 @@ const COLUMNS: [&str; 10] =
     ["key", "keyEncoding", "type", "value", "encoding", "expiresAtMs", "ttlMs", "ttl", "database", KEPT_COLUMN];
 
 /// The separators that are detected. Spreadsheets use semicolons in many locales. The last one wins a tie.
-const SEPARATORS: [u8; 3] = [b';', b'\t', b','];
+const SEPARATORS: [u8; 3] = *b";\t,";
 
 /// The labels of a spreadsheet's row of totals.
 const TOTALS: [&str; 4] = ["total", "totals", "grand total", "sum"];

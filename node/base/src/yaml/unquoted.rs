@@ -19,25 +19,24 @@ pub fn check_unquoted(text: &str) -> Result<(), String> {
     for event in Parser::new_from_str(text) {
         let Ok((event, span)) = event else { return Ok(()) };
         let is_rule = is_after_rules_key;
-        is_after_rules_key = matches!(&event, Event::Scalar(key, ..) if key == "rules");
+        is_after_rules_key = matches!(&event, Event::Scalar { value, .. } if value == "rules");
 
-        if let Event::Scalar(value, ScalarStyle::Plain, ..) = &event
-            && let Some(lookalike) = Lookalike::in_value(value)
-        {
-            return Err(format!("{}, or quote the value to keep it", lookalike.describe(span.start.line())));
+        if let Event::Alias { anchor_id, .. } = event {
+            unused_anchors.remove(&anchor_id);
         }
 
-        match event {
-            Event::Scalar(_, ScalarStyle::Plain, _, Some(tag)) if !tag.is_yaml_core_schema() => {
-                return Err(message(span.start.line(), '!', "a tag"));
-            }
-            Event::Scalar(value, ScalarStyle::Plain, anchor @ 1.., _) if is_rule || !is_ordinary_word(&value) => {
-                unused_anchors.insert(anchor, span.start.line());
-            }
-            Event::Alias(anchor) => {
-                unused_anchors.remove(&anchor);
-            }
-            _ => {}
+        let Event::Scalar { value, style: ScalarStyle::Plain { .. }, anchor_id, tag, .. } = event else { continue };
+        let line = span.start.line();
+        if let Some(lookalike) = Lookalike::in_value(&value) {
+            return Err(format!("{}, or quote the value to keep it", lookalike.describe(line)));
+        }
+
+        if tag.is_some_and(|tag| !tag.is_yaml_core_schema()) {
+            return Err(message(line, '!', "a tag"));
+        }
+
+        if anchor_id != 0 && (is_rule || !is_ordinary_word(&value)) {
+            unused_anchors.insert(anchor_id, line);
         }
     }
 

@@ -293,8 +293,8 @@ impl AwaitedReplicas {
 
         for (numbers, reply) in self.queried.iter().zip(replies) {
             let Some(counts) = reply.ok().as_deref().and_then(numbers_of) else { continue };
-            for (number, counts) in numbers.iter().zip(counts.chunks_exact(3)) {
-                self.partitions.insert(*number, Reached { term: counts[0], seq: counts[1], replicas: counts[2] });
+            for (number, &[term, seq, replicas]) in numbers.iter().zip(counts.as_chunks().0) {
+                self.partitions.insert(*number, Reached { term, seq, replicas });
             }
         }
     }
@@ -348,7 +348,7 @@ pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut V
     let argv = argv.filter(|argv| argv.len().is_multiple_of(3)).ok_or(WireError::Syntax)?;
     let mut reply = Reply::new(out, version);
     reply.array(argv.len());
-    for arg in argv.chunks_exact(3) {
+    for arg in argv.as_chunks::<3>().0 {
         let number = u16::try_from(arg[0]).map(PartitionId).map_err(|_| WireError::Syntax)?;
         let Reached { term, seq, replicas } = reached_here(node, number, arg[1], arg[2]);
         for number in [term, seq, replicas] {

@@ -14,7 +14,6 @@ use aws_lc_rs::error::Unspecified;
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use dcache_base::disk::Disk;
 use dcache_protocol::encoding::{from_hex, to_hex};
-use rand::RngCore;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::fs;
@@ -43,7 +42,7 @@ const FORMAT: u32 = 1;
 
 fn random() -> [u8; KEY_BYTES] {
     let mut bytes = [0; KEY_BYTES];
-    rand::thread_rng().fill_bytes(&mut bytes);
+    rand::fill(&mut bytes);
     bytes
 }
 

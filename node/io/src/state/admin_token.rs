@@ -28,7 +28,7 @@ impl AdminToken {
     /// Generates a token and writes it to `path`.
     pub(super) fn make_at(path: PathBuf) -> Result<AdminToken, ConfigError> {
         let mut random = [0; RANDOM_BYTES];
-        rand::RngCore::fill_bytes(&mut rand::thread_rng(), &mut random);
+        rand::fill(&mut random);
         let text = text_of(&random);
         write(&path, &text).map_err(|error| {
             ConfigError::failed(format!("cannot write {}", path.display()))

@@ -12,7 +12,6 @@ use dcache_node_io::sys::{os, process};
 use dcache_protocol::NodeState;
 use dcache_protocol::text::counted_as;
 use parking_lot::Mutex;
-use std::convert::Infallible;
 use std::sync::atomic::Ordering::Acquire;
 use std::time::{Duration, Instant};
 
@@ -167,7 +166,7 @@ impl Cluster {
 
     /// Logs when the node has started and when it becomes ready. Restarts the node if it is waiting for files that it
     /// can open only at startup, and they have become readable. Never returns.
-    pub async fn log_readiness(&self, begun: Instant) -> Infallible {
+    pub async fn log_readiness(&self, begun: Instant) -> ! {
         let name = self.me.read().name.clone();
         if let Some(why) = self.unready() {
             tracing::info!(node = name, "node started in {} ms, not ready yet: {why}", begun.elapsed().as_millis());

@@ -15,7 +15,6 @@ use crate::cluster::Cluster;
 use crate::cluster::readiness::POLL_INTERVAL;
 use dcache_node_io::sys::os;
 use dcache_node_io::sys::process;
-use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::UnixDatagram;
@@ -32,8 +31,8 @@ const OTHERS_WAITED_FOR: Duration = Duration::from_secs(30);
 const EXTENDED_BY: Duration = Duration::from_secs(60);
 
 /// Reports readiness and liveness to systemd until the future is dropped.
-pub async fn report(cluster: &Arc<Cluster>) -> Infallible {
-    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return std::future::pending().await };
+pub async fn report(cluster: &Arc<Cluster>) -> ! {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { std::future::pending::<!>().await };
     let begun = Instant::now();
     let mut has_reported_ready = false;
     let mut reported_status = None;

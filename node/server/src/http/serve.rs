@@ -45,7 +45,7 @@ pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>,
     let uses = Arc::new(AtomicU64::new(0));
     let mut refusals = sockets::Refusals::of("the control API port");
 
-    for number in 0.. {
+    for number in 0..u64::MAX {
         let (stream, remote) = loop {
             match listener.accept().await {
                 Ok(accepted) => break accepted,

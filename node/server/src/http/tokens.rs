@@ -92,7 +92,7 @@ async fn token_make(
     }
 
     let mut random = [0; RANDOM_BYTES];
-    rand::RngCore::fill_bytes(&mut rand::thread_rng(), &mut random);
+    rand::fill(&mut random);
     let text = text_of(&random);
     let now = unix_ms();
     let token = Token {

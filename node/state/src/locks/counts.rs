@@ -134,7 +134,7 @@ impl Counts {
 
     /// Like [`Counts::take_for_table`], but leaves the slot alone unless it has a thin claim.
     pub fn take_if_thin(&self, slot: u16) -> Option<Thin> {
-        let taken = self.word(slot).fetch_update(SeqCst, SeqCst, |word| (word & THIN != 0).then_some(1));
+        let taken = self.word(slot).try_update(SeqCst, SeqCst, |word| (word & THIN != 0).then_some(1));
         Thin::of(slot, taken.ok()?)
     }
 

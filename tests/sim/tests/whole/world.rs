@@ -236,7 +236,7 @@ pub struct World {
 
 /// Runs one simulation. The current thread must not be inside a tokio runtime.
 pub fn run(seed: u64, setting: Setting) -> Outcome {
-    dcache_node_raft::runtime::seed(seed);
+    dcache_node_raft::jitter::seed(seed);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     #[cfg(tokio_unstable)]
     runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));

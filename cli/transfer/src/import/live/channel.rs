@@ -13,7 +13,6 @@ use dcache_app::gateway::GatewayClient;
 use dcache_client::Value;
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 /// The channel's name.
@@ -167,7 +166,7 @@ pub async fn subscribe(app: &App) -> Result<PushConnection> {
 }
 
 /// Serves the channel for an import, and reconnects after each failure.
-pub async fn listen(app: &App, mailbox: &RefCell<Mailbox>) -> Infallible {
+pub async fn listen(app: &App, mailbox: &RefCell<Mailbox>) -> ! {
     let import = rand::random();
     let mut has_warned = false;
     loop {
@@ -180,7 +179,7 @@ pub async fn listen(app: &App, mailbox: &RefCell<Mailbox>) -> Infallible {
     }
 }
 
-async fn serve(app: &App, mailbox: &RefCell<Mailbox>, import: u64) -> Result<Infallible> {
+async fn serve(app: &App, mailbox: &RefCell<Mailbox>, import: u64) -> Result<!> {
     let mut connection = subscribe(app).await?;
     loop {
         let Ok(push) = tokio::time::timeout(PING_INTERVAL, connection.push()).await else {

@@ -188,7 +188,7 @@ impl Live<'_> {
         for (key, is_written) in keys.into_iter().zip(is_written) {
             // If the slot has moved since the read, this write may have overtaken one by the new owner's import.
             let has_moved = self.slots.as_mut().is_some_and(|slots| slots.finish_read(&key));
-            self.stale.finish(key, Some(read_at).filter(|_| !(is_written && has_moved && follows)));
+            self.stale.finish(key, (!(is_written && has_moved && follows)).then_some(read_at));
         }
         Ok(())
     }

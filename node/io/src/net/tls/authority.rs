@@ -15,7 +15,6 @@ use dcache_cluster::metadata::authority::Authority;
 use dcache_protocol::NodeId;
 use dcache_protocol::encoding::{from_hex, to_hex};
 use dcache_protocol::tls::NodeCertificate;
-use rand::{Rng, RngCore};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, date_time_ymd,
@@ -60,7 +59,7 @@ impl ClusterKey {
     /// Generates a random key.
     pub fn random() -> ClusterKey {
         let mut bytes = [0; ClusterKey::BYTES];
-        rand::thread_rng().fill_bytes(&mut bytes);
+        rand::fill(&mut bytes);
         ClusterKey(bytes)
     }
 
@@ -198,7 +197,7 @@ pub fn certify(
         hosts: hosts.to_vec(),
         issued_unix_ms: now,
         expires_unix_ms: now + life as u64,
-        renews_unix_ms: now + (life * rand::thread_rng().gen_range(RENEWAL_WINDOW)) as u64,
+        renews_unix_ms: now + (life * rand::random_range(RENEWAL_WINDOW)) as u64,
     };
     Ok(CertificatePair { certificate: certificate.pem(), key: pair.serialize_pem(), about })
 }

@@ -13,7 +13,6 @@ use dcache_base::paths::check_writable;
 use dcache_base::paths::parent_of;
 use dcache_base::xdg;
 use dcache_protocol::encoding::to_hex;
-use rand::RngCore;
 use rcgen::{CertificateParams, KeyPair, PKCS_ED25519, PublicKeyData};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ClientConfig, ServerConfig};
@@ -145,7 +144,7 @@ fn create(path: &Path) -> io::Result<Vec<u8>> {
 
 fn random_text() -> String {
     let mut bytes = [0; 32];
-    rand::thread_rng().fill_bytes(&mut bytes);
+    rand::fill(&mut bytes);
     to_hex(&bytes) + "\n"
 }
 

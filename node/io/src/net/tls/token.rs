@@ -10,7 +10,6 @@ use dcache_base::paths::expand_dir;
 use dcache_cluster::metadata::authority::Authority;
 use dcache_protocol::encoding::to_hex;
 use dcache_protocol::{Addresses, NodeId};
-use rand::RngCore;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -37,7 +36,7 @@ impl JoinSecret {
     /// Generates a token for the cluster whose PEM root certificate is `root`.
     pub fn new(root: &str) -> JoinSecret {
         let mut secret = [0; SECRET_BYTES];
-        rand::thread_rng().fill_bytes(&mut secret);
+        rand::fill(&mut secret);
         JoinSecret { fingerprint: fingerprint(root), secret: to_hex(&secret) }
     }
 

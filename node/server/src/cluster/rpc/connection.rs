@@ -15,7 +15,6 @@ use dcache_protocol::{LEVEL_OLDEST, NodeRecord};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -78,7 +77,7 @@ pub(super) struct Connection {
     opened: OpenLink,
     /// Delivers the responses, and completes when the connection fails. It is kept because it may have read part of a
     /// frame.
-    reading: BoxFuture<'static, io::Result<Infallible>>,
+    reading: BoxFuture<'static, io::Result<!>>,
     sender: CallSender,
 }
 
@@ -198,7 +197,7 @@ async fn identify(
 }
 
 /// Delivers responses until the connection fails, and returns the error.
-async fn read_responses(mut reader: ReadHalf<Stream>, pending: PendingCalls) -> io::Result<Infallible> {
+async fn read_responses(mut reader: ReadHalf<Stream>, pending: PendingCalls) -> io::Result<!> {
     loop {
         let (id, body) = read_frame(&mut reader, CONTROL_FRAME_BYTES_MAX).await?;
         let response: Response = serde_json::from_slice(&body)?;

@@ -31,7 +31,7 @@ pub struct World {
 
 /// Starts `nodes` nodes and runs `scenario` on them. The run is determined by `seed`.
 pub fn run<T>(seed: u64, nodes: usize, scenario: impl AsyncFnOnce(&World) -> T) -> T {
-    dcache_node_raft::runtime::seed(seed);
+    dcache_node_raft::jitter::seed(seed);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     #[cfg(tokio_unstable)]
     runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
