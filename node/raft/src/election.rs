@@ -19,13 +19,13 @@
 use super::jitter::between;
 use super::network::{self, LogMessage};
 use super::vote_lease::VoteLease;
-use super::{ELECTION, HEARTBEAT, LeaderContact, LogId, Raft, RaftId, Transport, Vote};
+use super::{ELECTION, HEARTBEAT, LeaderContact, LogId, Raft, RaftId, Transport, Vote, quorum_silence};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::{FailureTimeout, NodeId, NodeRecord, NodeState, Share};
 use dcache_timers as timers;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,9 +60,9 @@ impl LeaderDetector {
     /// Returns `true` if this node would vote for a candidate whose log ends at `last`.
     pub fn would_vote(&self, vote_lease: &VoteLease, last: Option<LogId>) -> bool {
         let stickiness = self.timeout().raft_leader_stickiness();
+        let leads = quorum_silence(&self.raft.metrics().borrow_watched()).is_some_and(|silence| silence < stickiness);
         let known = self.raft.data_metrics();
         let known = known.borrow_watched();
-        let leads = known.last_quorum_acked.is_some_and(|at| at.elapsed() < stickiness);
         !leads && vote_lease.has_been_quiet(stickiness) && last >= known.last_log
     }
 

@@ -591,7 +591,6 @@ fn leadership(metrics: &LogMetrics, me: NodeId, last_contact: LeaderContact, tim
         |leader: &NodeId| last_contact.is_some_and(|(node, at)| node == *leader && is_recent(at.elapsed()));
     let leader = metrics.current_leader.map(NodeId).filter(|leader| *leader == me || is_in_contact(leader));
     let is_me = leader == Some(me);
-    let acknowledged = metrics.last_quorum_acked.map(|at| at.elapsed());
 
     Leadership {
         leader,
@@ -600,8 +599,19 @@ fn leadership(metrics: &LogMetrics, me: NodeId, last_contact: LeaderContact, tim
         voters: metrics.membership_config.voter_ids().map(NodeId).collect(),
         quiet: None,
         stopped: None,
-        quorum: if is_me { acknowledged.is_some_and(is_recent) } else { leader.is_some() },
+        quorum: if is_me { quorum_silence(metrics).is_some_and(is_recent) } else { leader.is_some() },
     }
+}
+
+/// Returns the time since a quorum last responded to this node as its leader, or `None` if none has.
+fn quorum_silence(metrics: &LogMetrics) -> Option<Duration> {
+    // The only voter is its own quorum, and openraft records no response from it.
+    let is_only_voter = metrics.membership_config.voter_ids().eq([metrics.id]);
+    if is_only_voter && metrics.state.is_leader() {
+        return Some(Duration::ZERO);
+    }
+
+    metrics.last_quorum_acked.map(|at| at.elapsed())
 }
 
 #[cfg(test)]

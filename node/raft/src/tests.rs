@@ -715,6 +715,15 @@ async fn raised_timeout_allows_proposals_with_slow_voters() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn idle_sole_voter_keeps_its_quorum() {
+    let nodes = Nodes::voting(1).await;
+    nodes.leader().await;
+    tokio::time::sleep(10 * nodes.failure_timeout.raft_silence()).await;
+
+    assert!(nodes.log(1).leads_with_quorum());
+}
+
+#[tokio::test(start_paused = true)]
 async fn stopping_leader_is_replaced_before_leases_expire() {
     for seed in 0..20 {
         jitter::seed(seed);
