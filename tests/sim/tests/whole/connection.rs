@@ -237,6 +237,11 @@ fn reply_count<A: AsRef<[u8]>>(request: &[A]) -> usize {
 
 /// Returns whether `value` is a push message other than the confirmation of a subscription.
 fn is_unsolicited(value: &Value) -> bool {
+    if let Value::Simple(line) = value {
+        // A line of `MONITOR` starts with its time.
+        return line.starts_with(|first: char| first.is_ascii_digit());
+    }
+
     let Value::Push(parts) = value else { return false };
     !parts[0].as_bytes().is_some_and(|kind| kind.ends_with(b"subscribe"))
 }

@@ -15,6 +15,7 @@
 mod audit;
 mod burst;
 mod commands;
+mod cost;
 mod coverage;
 mod driver;
 pub mod features;
@@ -32,6 +33,7 @@ mod scans;
 mod sweep;
 mod unit;
 mod users;
+mod waiters;
 mod workload;
 
 use crate::world::World;

@@ -95,9 +95,8 @@ fn in_effect(seed: u64, features: Features, counts: &Counts) -> Vec<Feature> {
         MemoryLimit => any(|spec| spec.memory_max_bytes.is_some() && spec.eviction == Policy::None),
 
         Switchovers | Moves | Joins | ReplicaChanges | Restarts | FullStops | Crashes | FullCrashes | Pauses
-        | Isolation | LinkCuts | PacketLoss | Concurrent | Memcached | Runs | SharedRounds | Users => {
-            counts.contains_key(&feature.counter())
-        }
+        | Isolation | LinkCuts | PacketLoss | Concurrent | Memcached | Runs | SharedRounds | Users | Waiters
+        | LongPipelines | Crowds => counts.contains_key(&feature.counter()),
         _ => true,
     };
     features.iter().filter(is_in_effect).collect()

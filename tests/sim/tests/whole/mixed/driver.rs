@@ -1,5 +1,6 @@
 //! Runs the clients, one request at a time, and starts the incidents.
 
+use super::cost::Meter;
 use super::features::{Feature, Features};
 use super::incidents::{Incident, until_mid_request, until_mid_split};
 use super::layout::PREFIXES;
@@ -212,6 +213,10 @@ impl Driver {
             let values = [("script-time-max".into(), Some("15".into()))].into();
             changes.push(Command::ChangeSettings { values, by: "simulator".into(), revision: None });
         }
+        if self.features.has(Feature::SlowLog) {
+            let values = [("slowlog-log-slower-than".into(), Some("0".into()))].into();
+            changes.push(Command::ChangeSettings { values, by: "simulator".into(), revision: None });
+        }
         if self.features.has(Feature::Users) {
             changes.push(users::create(&self.workload.names()));
         }
@@ -299,10 +304,14 @@ impl Driver {
         let Some(mut client) = client else { return Ok(()) };
 
         let has = |feature| self.features.has(feature);
+        let is_calm = self.causes.incidents.is_empty();
         match self.world.random(0..100) {
             0..35 if client.watch.is_some() => self.run_watched(&mut client).await?,
             35..60 if client.watch.is_some() && has(Feature::Reverts) => self.revert_watched(&mut client).await?,
             _ if client.watch.is_some() => {}
+            26..32 if has(Feature::Waiters) && is_calm => self.wake_waiters(&mut client).await?,
+            3..5 if has(Feature::LongPipelines) && is_calm => self.run_long_pipeline(&mut client).await?,
+            5 if has(Feature::Crowds) && is_calm => self.serve_crowd(&mut client).await?,
             8..15 | 94..97 if has(Feature::Runs) => {
                 let units: Vec<Unit> =
                     (0..self.world.random(3..12)).map(|_| self.workload.unit_of_run(false)).collect();
@@ -335,7 +344,9 @@ impl Driver {
 
     pub async fn run_units(&mut self, client: &mut Client, units: &[Unit]) -> Checked<Vec<Outcome>> {
         let retries = units.iter().all(|unit| unit.form == Form::Script).then(|| round_retries(&self.world));
+        let meter = Meter::read(&self.world);
         let (outcomes, span) = client.run(&self.world, units).await;
+        self.check_cost(units, &outcomes, meter)?;
         if retries.is_some_and(|before| round_retries(&self.world) > before) {
             Rare::ScriptRestart.count(&self.world);
         }
@@ -360,6 +371,8 @@ impl Driver {
             self.oracle.check(unit, outcome, self.context(client, unit, outcome, span, &permits))?;
             self.observers.expect_events(self.oracle.events.take(), unit, &self.workload.keys);
         }
+
+        self.observers.note_awaited();
         Ok(outcomes)
     }
 
@@ -381,11 +394,20 @@ impl Driver {
         let outcomes = self.run_units(&mut client, std::slice::from_ref(&unit)).await?;
         let [Outcome::Replied(reply)] = &outcomes[..] else { return Ok(()) };
         let Some(id) = memcached::cas_id(reply) else { return Ok(()) };
+        let keys = unit.keys.clone();
 
+        let mut has_stored = false;
         for unit in self.workload.memcached_cas(&unit, &id) {
-            if !self.is_in_doubt && !client.connection.is_closed() {
-                self.run_units(&mut client, &[unit]).await?;
+            if self.is_in_doubt || client.connection.is_closed() {
+                break;
             }
+
+            let outcomes = self.run_units(&mut client, std::slice::from_ref(&unit)).await?;
+            let is_stored = outcomes[0] == Outcome::Replied(memcached::parse(b"STORED\r\n"));
+            if is_stored && has_stored && unit.commands[0][0] == "cas" && self.causes.incidents.is_empty() {
+                return Err(format!("outdated token: {unit} has replaced a later write"));
+            }
+            has_stored |= is_stored && unit.keys == keys;
         }
         Ok(())
     }
@@ -444,7 +466,9 @@ impl Driver {
     pub fn note_outcome(&mut self, client: &Client, unit: &Unit, outcome: &Outcome) -> Checked {
         let has = |feature| self.features.has(feature);
         let has_limit = has(Feature::MemoryLimit) || has(Feature::Eviction);
+        let is_unknown_script = |reply: &Value| matches!(reply, Value::Error(text) if text.starts_with("NOSCRIPT"));
         let (kind, has_cause) = match outcome {
+            Outcome::Replied(Value::Array(replies)) if replies.iter().any(is_unknown_script) => ("NOSCRIPT", false),
             Outcome::Replied(_) => ("success", true),
             Outcome::Refused(text) if text.contains("part of") => return Err(format!("{unit} was torn: {text}")),
             Outcome::Refused(text) if text.contains("OOM") => ("OOM", has_limit),
@@ -461,6 +485,9 @@ impl Driver {
             Outcome::Unknown if (has_limit || has(Feature::ScriptTimeLimit)) && unit.flushes() => ("unknown", true),
             Outcome::Unknown => ("unknown", self.causes.is_interrupted()),
         };
+        if !has_cause && let Outcome::Replied(reply) = outcome {
+            return Err(format!("unknown script: {unit} returned {}", show(reply)));
+        }
         if !has_cause {
             return Err(format!("{unit} failed without a fault: {outcome:?}"));
         }

@@ -115,6 +115,22 @@ features! {
     LongOutages: 100,
     /// A pipeline reaches its node in several pieces, so that requests arrive while earlier ones are in progress.
     Fragments: 400,
+    /// Several blocked clients, and a sequence of units on their keys.
+    Waiters: 400,
+    /// Commands that take any number of keys also name hundreds of absent ones.
+    WideCommands: 300,
+    /// Pipelines of 100 single-key commands.
+    LongPipelines: 200,
+    /// More than 100 clients block on one key.
+    Crowds: 100,
+    /// The slow log records every request.
+    SlowLog: 200,
+    /// A client runs `MONITOR`.
+    Monitor: 200,
+    /// Transactions that load the script which they call.
+    ScriptsLoadedInTransactions: 300,
+    /// Strings that fill a large part of their namespace.
+    HugeValues: 200,
 }
 
 impl Feature {
@@ -126,32 +142,32 @@ impl Feature {
 
 /// A set of features.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub struct Features(u64);
+pub struct Features(u128);
 
 impl Features {
     pub fn from_seed(seed: u64) -> Features {
         let mut random = Random::new(seed ^ 0x6665_6174);
         let enabled = FEATURES.iter().filter(|(_, per_mille)| random.chance(*per_mille));
 
-        Features(enabled.map(|(feature, _)| 1 << *feature as u64).sum())
+        Features(enabled.map(|(feature, _)| 1 << *feature as u32).sum())
     }
 
     /// Parses a list in the format that `Debug` prints.
     pub fn parse(list: &str) -> Features {
         let bit = |name: &str| {
             let found = FEATURES.iter().find(|(feature, _)| format!("{feature:?}") == name);
-            1 << found.unwrap_or_else(|| panic!("there is no feature {name:?}")).0 as u64
+            1 << found.unwrap_or_else(|| panic!("there is no feature {name:?}")).0 as u32
         };
 
         Features(list.split_terminator(',').map(bit).fold(0, |all, bit| all | bit))
     }
 
     pub fn has(self, feature: Feature) -> bool {
-        self.0 & (1 << feature as u64) != 0
+        self.0 & (1 << feature as u32) != 0
     }
 
     pub fn without(self, feature: Feature) -> Features {
-        Features(self.0 & !(1 << feature as u64))
+        Features(self.0 & !(1 << feature as u32))
     }
 
     pub fn iter(self) -> impl Iterator<Item = Feature> + Clone {

@@ -1,9 +1,10 @@
 //! One state that the cluster may be in, and the ways in which it may change without a command.
 
-use super::unit::KeyId;
+use super::unit::{KeyId, Unit};
 use dcache_protocol::PartitionId;
 use dcache_protocol::resp::value::Value;
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ pub struct Span {
 pub struct Expiry {
     earliest: Duration,
     latest: Duration,
+    /// The request that has set the TTL, if it is known. Keys with the same origin and period expire at one instant.
+    origin: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -75,7 +78,13 @@ pub struct State {
 impl Expiry {
     pub fn new(span: Span, ttl: Duration) -> Expiry {
         let error = CLOCK_ERROR + ttl / 100;
-        Expiry { earliest: (span.start + ttl).saturating_sub(error), latest: span.end + ttl + error }
+        Expiry { earliest: (span.start + ttl).saturating_sub(error), latest: span.end + ttl + error, origin: None }
+    }
+
+    pub fn set_by(self, unit: &Unit) -> Expiry {
+        let origin = BuildHasherDefault::<DefaultHasher>::default().hash_one(&unit.requests);
+
+        Expiry { origin: Some(origin), ..self }
     }
 
     pub fn may_be_due(self, now: Duration) -> bool {
@@ -123,6 +132,17 @@ impl State {
             variants.extend(vanished);
         }
         variants
+    }
+
+    /// Returns whether one of `keys` has just expired while another with the same deadline has not. `before` is the state
+    /// from which this one was derived.
+    pub fn splits_a_deadline(&self, before: &State, keys: &BTreeSet<KeyId>, permits: &[Permit]) -> bool {
+        let deadline = |state: &State, key: KeyId| state.entries[key].as_ref()?.expiry.filter(|it| it.origin.is_some());
+        let is_exact = |key: &KeyId| permits.get(*key) == Some(&Permit::default());
+
+        let exact = || keys.iter().copied().filter(is_exact);
+        let mut passed = exact().filter(|key| self.entries[*key].is_none()).filter_map(|key| deadline(before, key));
+        passed.any(|passed| exact().any(|key| deadline(self, key) == Some(passed)))
     }
 
     /// Returns the states that lack some of the changes from index `first` on. Leaves the keys whose primary has failed

@@ -9,6 +9,7 @@ use super::incidents::Incident;
 use super::permits::Causes;
 use super::reference::{EVENT_PATTERN, Event, event_in, text};
 use super::unit::{Args, KeyId, Outcome, Unit, args, shorten, show};
+use super::waiters::BLOCKED_AFTER;
 use super::workload::{CHANNELS, Key};
 use crate::net::{MS, now};
 use dcache_core::ListenerKind;
@@ -22,9 +23,6 @@ use tokio::time::sleep;
 /// The time in which a push message must arrive in a healthy cluster.
 const DELIVERY_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The time after which a blocking command in a healthy cluster has either returned or blocked.
-const BLOCKED_AFTER: Duration = Duration::from_millis(60);
-
 #[derive(Default)]
 pub struct Observers {
     subscriber: Option<Client>,
@@ -34,10 +32,13 @@ pub struct Observers {
 
     listener: Option<Client>,
     expected_events: Vec<Event>,
+    /// The number of expected events each time that a client had all its replies.
+    awaited_events: Vec<usize>,
     received_events: Vec<Event>,
     /// The keys whose events since the last audit are not known.
     unclear: BTreeSet<String>,
 
+    monitor: Option<Client>,
     tracker: Option<Client>,
     /// The connection to which the tracking client redirects its invalidations, if it does.
     target: Option<Client>,
@@ -93,6 +94,31 @@ impl Observers {
             Some(events) => self.expected_events.extend(events),
             None => self.unclear.extend(unit.keys.iter().map(|key| keys[*key].name.clone())),
         }
+    }
+
+    /// Records that the units so far have their replies, so that their events must precede all later ones.
+    pub fn note_awaited(&mut self) {
+        self.awaited_events.push(self.expected_events.len());
+    }
+
+    /// Compares the order of events across keys. Those of one pipeline may be in any order.
+    fn order_problem(&self) -> Option<String> {
+        let is_known = |(key, event): &&Event| !self.unclear.contains(key) && event != "expired" && event != "evicted";
+        let mut received = self.received_events.iter().filter(is_known);
+
+        let mut start = 0;
+        for &end in &self.awaited_events {
+            let mut expected: Vec<&Event> = self.expected_events[start..end].iter().filter(is_known).collect();
+            let mut next: Vec<&Event> = received.by_ref().take(expected.len()).collect();
+            expected.sort();
+            next.sort();
+
+            if expected != next {
+                return Some(format!("events arrived out of order: {next:?} instead of {expected:?}"));
+            }
+            start = end;
+        }
+        None
     }
 
     fn message_problem(&mut self) -> Option<String> {
@@ -262,6 +288,10 @@ impl Driver {
         })
         .await?;
 
+        if self.observers.listener.is_some() {
+            self.observers.order_problem().map_or(Ok(()), Err)?;
+        }
+
         // Messages and events that may or may not come must not be taken for later ones.
         if self.observers.sent.iter().any(|message| !message.is_certain) || !self.observers.unclear.is_empty() {
             sleep(MS * 150).await;
@@ -270,8 +300,9 @@ impl Driver {
         }
 
         self.observers.apply_invalidations(&self.workload.keys);
-        let Observers { subscriber, listener, tracker, target, cache, .. } = std::mem::take(&mut self.observers);
-        self.observers = Observers { subscriber, listener, tracker, target, cache, ..Observers::default() };
+        let Observers { subscriber, listener, monitor, tracker, target, cache, .. } =
+            std::mem::take(&mut self.observers);
+        self.observers = Observers { subscriber, listener, monitor, tracker, target, cache, ..Observers::default() };
         self.connect_observers().await
     }
 
@@ -303,6 +334,12 @@ impl Driver {
         if features.has(Feature::KeyEvents) && self.observers.listener.is_none() {
             let request = args(&["PSUBSCRIBE", EVENT_PATTERN]);
             self.observers.listener = Some(self.observer(ListenerKind::Gateway, Version::Resp3, request).await?.0);
+        }
+
+        take_pushes(&mut self.observers.monitor);
+        if features.has(Feature::Monitor) && self.observers.monitor.is_none() {
+            let (monitor, _) = self.observer(ListenerKind::Gateway, Version::Resp3, args(&["MONITOR"])).await?;
+            self.observers.monitor = Some(monitor);
         }
 
         if features.has(Feature::Tracking) && self.observers.tracker.is_none() {

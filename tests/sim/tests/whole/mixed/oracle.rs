@@ -135,6 +135,21 @@ impl Oracle {
         self.states.is_empty() || self.states.iter().any(has_changed)
     }
 
+    /// Returns whether a blocking command would find data, or `None` if that is not certain.
+    pub fn finds_data(&mut self, unit: &Unit, context: Context<'_>) -> Option<bool> {
+        let mut answers = Vec::new();
+        for state in self.variants(unit, context)? {
+            match self.reference.run(&state.entries, unit, context.span).reply {
+                // A client that has blocked already ignores some errors.
+                Value::Error(_) => return None,
+                reply => answers.push(reply != Value::Null),
+            }
+        }
+
+        answers.dedup();
+        answers.pop().filter(|_| answers.is_empty())
+    }
+
     /// Checks the outcome of a unit, and advances the states.
     pub fn check(&mut self, unit: &Unit, outcome: &Outcome, context: Context<'_>) -> Result<(), String> {
         self.units += 1;
@@ -362,17 +377,30 @@ impl Oracle {
 
     /// Returns the states in which a unit may have started, or `None` if there are too many.
     fn variants(&self, unit: &Unit, context: Context<'_>) -> Option<Vec<State>> {
-        let watched = unit.watch.iter().flat_map(|watch| &watch.keys);
-        let mut variants = self.states.clone();
+        let mut all = Vec::new();
+        for state in &self.states {
+            let watched = unit.watch.iter().flat_map(|watch| &watch.keys);
+            let mut variants = vec![state.clone()];
+            for &key in unit.keys.iter().chain(watched) {
+                variants = variants.iter().flat_map(|it| it.variants(key, context.span, context.permits)).collect();
+                dedup(&mut variants);
+                if variants.len() > STATES_MAX {
+                    return None;
+                }
+            }
 
-        for &key in unit.keys.iter().chain(watched) {
-            variants = variants.iter().flat_map(|state| state.variants(key, context.span, context.permits)).collect();
-            dedup(&mut variants);
-            if variants.len() > STATES_MAX {
+            // A request has one instant. memcached looks up each key separately.
+            if unit.form != Form::Memcached {
+                variants.retain(|variant| !variant.splits_a_deadline(state, &unit.keys, context.permits));
+            }
+
+            all.append(&mut variants);
+            dedup(&mut all);
+            if all.len() > STATES_MAX {
                 return None;
             }
         }
-        Some(variants)
+        Some(all)
     }
 
     fn keep_matching(

@@ -89,6 +89,8 @@ type Call<'a> = (u32, &'a [u8]);
 /// The state that the probes keep between observations. Nodes and partitions are identified by their index.
 #[derive(Default)]
 pub struct Probes {
+    /// The number of requests that nodes have served for each other.
+    pub served: u64,
     /// The participants that have run a tentative write.
     tentative: BTreeSet<(usize, RoundId)>,
     /// The eviction count of each node that was building a replica at its last tick.
@@ -133,6 +135,8 @@ impl Rare {
 impl Probes {
     /// Observes a request that `node` has served for another node.
     pub fn on_served(&mut self, world: &World, node: usize, request: &[u8], reply: &[u8]) {
+        self.served += 1;
+
         let [0, kind, rest @ ..] = request else { return };
         let Some((round, fields)) = rest.split_first_chunk() else { return };
         let participant: (usize, RoundId) = (node, *round);

@@ -151,7 +151,7 @@ impl Reference {
         };
         let events = self.take_events();
 
-        let after = unit.keys.iter().map(|&key| (key, self.take_entry(key, entries, span))).collect();
+        let after = unit.keys.iter().map(|&key| (key, self.take_entry(key, entries, unit, span))).collect();
         Evaluation { reply: self.normalized(unit, reply), after, events }
     }
 
@@ -185,7 +185,7 @@ impl Reference {
     }
 
     /// Deletes a key and returns its entry. `before` holds the entries that were loaded.
-    fn take_entry(&mut self, key: KeyId, before: &[Option<Rc<Entry>>], span: Span) -> Option<Rc<Entry>> {
+    fn take_entry(&mut self, key: KeyId, before: &[Option<Rc<Entry>>], unit: &Unit, span: Span) -> Option<Rc<Entry>> {
         let name = self.names[key].clone();
         let replies = self.send(&[args(&["DUMP", &name]), args(&["PTTL", &name])]);
         let [Value::Bulk(payload), Value::Integer(ttl_ms)] = &replies[..] else { return None };
@@ -193,7 +193,7 @@ impl Reference {
         let expiry = match *ttl_ms {
             ..0 => None,
             MARKER_TTL_MS.. => before[(ttl_ms - MARKER_TTL_MS) as usize].as_ref().and_then(|entry| entry.expiry),
-            ttl_ms => Some(Expiry::new(span, Duration::from_millis(ttl_ms as u64))),
+            ttl_ms => Some(Expiry::new(span, Duration::from_millis(ttl_ms as u64)).set_by(unit)),
         };
         Some(Rc::new(Entry { payload: payload.clone(), contents: self.take_contents(&name), expiry }))
     }

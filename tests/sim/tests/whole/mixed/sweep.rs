@@ -135,7 +135,7 @@ fn cluster_behaves_like_one_server() {
 #[cfg(feature = "sweeps")]
 #[test]
 fn regression_seeds_pass() {
-    use super::features::Feature;
+    use super::features::{FEATURES, Feature};
 
     for (seed, fault) in [
         (10116, "a restarted replica evicts keys of its file, and never completes a sync"),
@@ -206,7 +206,9 @@ fn regression_seeds_pass() {
             (Feature::LongOutages, 1_400_000),
             (Feature::Fragments, 1_406_000),
         ];
-        let newer = first_seeds.into_iter().filter(|(_, first)| seed < *first);
+        let newest = FEATURES.iter().filter(|(feature, _)| *feature >= Feature::Waiters);
+        let newest = newest.map(|(feature, _)| (*feature, 1_500_000));
+        let newer = first_seeds.into_iter().chain(newest).filter(|(_, first)| seed < *first);
         let features = newer.fold(Features::from_seed(seed), |features, (feature, _)| features.without(feature));
 
         assert_eq!(run(seed, features, false).violation, None, "seed {seed}: {fault}");

@@ -1,7 +1,7 @@
 //! Units: the requests that a single server runs atomically, and the comparison of their replies.
 
 use super::memcached;
-use dcache_commands::{lookup, lookup_subcommand};
+use dcache_commands::{Routing, lookup, lookup_subcommand};
 use dcache_protocol::resp::value::Value;
 use std::collections::BTreeSet;
 
@@ -63,6 +63,9 @@ const RAN_IN_PART: [&str; 3] =
 /// The commands whose replies have no defined order.
 const UNORDERED: &str = "SMEMBERS SINTER SUNION SDIFF SPOP SRANDMEMBER HGETALL HKEYS HVALS HRANDFIELD ZRANDMEMBER KEYS";
 
+/// The most arguments of a command that a message shows.
+const WORDS_SHOWN: usize = 24;
+
 pub fn args(words: &[&str]) -> Args {
     words.iter().map(ToString::to_string).collect()
 }
@@ -123,6 +126,11 @@ impl Unit {
             name => lookup(name.as_bytes()).is_some_and(|command| !command.is_write()),
         };
         self.form != Form::Script && self.commands.iter().all(replaces)
+    }
+
+    /// Returns whether the unit's first command can use only one key.
+    pub fn is_single_key(&self) -> bool {
+        lookup(self.commands[0][0].as_bytes()).is_some_and(|row| row.routing == Routing::Single && !row.is_container)
     }
 
     pub fn flushes(&self) -> bool {
@@ -203,7 +211,8 @@ pub fn shorten(text: &str) -> String {
 impl std::fmt::Display for Unit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let words = |command: &Args| {
-            command.iter().map(|arg| shorten(&arg.escape_debug().to_string())).collect::<Vec<_>>().join(" ")
+            let shown = command.iter().filter(|arg| !arg.starts_with("absent:")).take(WORDS_SHOWN);
+            shown.map(|arg| shorten(&arg.escape_debug().to_string())).collect::<Vec<_>>().join(" ")
         };
         let commands: Vec<String> = self.commands.iter().map(words).collect();
 

@@ -6,6 +6,7 @@ use super::layout::PREFIXES;
 use super::unit::{Args, Form, KeyId, Unit, args, is_read};
 use dcache_commands::{Routing, lookup};
 use dcache_sim::random::Random;
+use sha1::{Digest, Sha1};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -18,6 +19,12 @@ pub const CHANNELS: [&str; 2] = ["news", "jobs"];
 
 /// The timeout of blocking commands.
 pub const BLOCK_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The timeout of blocking commands that must outlast several other requests.
+pub const LONG_BLOCK_TIMEOUT: Duration = Duration::from_millis(600);
+
+/// The number of absent keys that a wide command names before each of its own.
+const ABSENT_KEYS: usize = 120;
 
 /// Runs the commands in `ARGV`, each preceded by its length. Its text never changes, so a worker may run it.
 const INTERPRETER: &str = "local replies, at = {}, 1 \
@@ -49,6 +56,9 @@ pub struct Workload {
     recent: KeyId,
     values: u64,
     stream_ids: u64,
+    block_timeout: Duration,
+    /// The only keys to choose from, unless it is empty.
+    focus: BTreeSet<KeyId>,
 }
 
 impl Workload {
@@ -66,7 +76,18 @@ impl Workload {
         let keys = (0..KEYS).map(key).collect();
         let ttls_ms = &[3, 8, 15, 25, 40, 150, 100_000];
 
-        Workload { keys, ttls_ms, features, random, used: BTreeSet::new(), recent: 0, values: 0, stream_ids: 0 }
+        Workload {
+            keys,
+            ttls_ms,
+            features,
+            random,
+            used: BTreeSet::new(),
+            recent: 0,
+            values: 0,
+            stream_ids: 0,
+            block_timeout: BLOCK_TIMEOUT,
+            focus: BTreeSet::new(),
+        }
     }
 
     pub fn names(&self) -> Vec<String> {
@@ -76,6 +97,7 @@ impl Workload {
     /// Returns a unit of a random form.
     pub fn unit(&mut self) -> Unit {
         match self.random.within(0..10) {
+            0 if self.features.has(Feature::ScriptsLoadedInTransactions) => self.transaction_with_new_script(),
             0..3 if self.features.has(Feature::Transactions) => self.transaction(),
             3..6 if self.features.has(Feature::Scripts) => self.script(),
             _ => self.single_command(),
@@ -140,6 +162,58 @@ impl Workload {
             _ => Unit::command(write.concat(), std::mem::take(&mut self.used)),
         };
         Some((waiter, waker))
+    }
+
+    /// Returns a few blocking commands, and units on their keys. Returns `None` if the chosen key's type cannot block.
+    pub fn waiters_and_writes(&mut self) -> Option<(Vec<Unit>, Vec<Unit>)> {
+        let family = self.random.pick(&self.keys).family;
+        if family.blocking().is_empty() {
+            return None;
+        }
+
+        self.block_timeout = LONG_BLOCK_TIMEOUT;
+        let mut waiters = Vec::new();
+        for _ in 0..self.random.within(1..4) {
+            let command = self.expand_one(family.blocking(), family);
+            waiters.push(Unit { form: Form::Blocking, ..Unit::command(command, std::mem::take(&mut self.used)) });
+        }
+        self.block_timeout = BLOCK_TIMEOUT;
+
+        self.focus = waiters.iter().flat_map(|waiter| waiter.keys.iter().copied()).collect();
+        let mut units = Vec::new();
+        for _ in 0..self.random.within(2..6) {
+            let write = self.expand_one(family.writes(), family);
+            units.push(Unit::command(write, std::mem::take(&mut self.used)));
+
+            if self.random.chance(600) {
+                units.push(self.unit());
+            }
+        }
+        self.focus.clear();
+
+        Some((waiters, units))
+    }
+
+    /// Returns a command that uses one key and no other.
+    pub fn single_key_command(&mut self) -> Unit {
+        loop {
+            let unit = self.single_command();
+            if unit.keys.len() == 1 && unit.is_single_key() {
+                return unit;
+            }
+        }
+    }
+
+    /// Returns a transaction that loads a new script, calls it, and runs another command.
+    fn transaction_with_new_script(&mut self) -> Unit {
+        let key = self.any_key();
+        let family = self.keys[key].family;
+        let write = self.expand_one(family.writes(), family);
+        let source = format!("{} -- {}", self.source(&[write], 0), self.value());
+        let digest = data_encoding::HEXLOWER.encode(&Sha1::digest(&source));
+
+        let commands = vec![args(&["SCRIPT", "LOAD", &source]), args(&["EVALSHA", &digest, "0"]), self.command()];
+        Unit::transaction(commands, std::mem::take(&mut self.used))
     }
 
     /// Returns a unit of one command that only reads the keys which it names.
@@ -222,6 +296,9 @@ impl Workload {
     pub fn any_key(&mut self) -> KeyId {
         if !self.random.chance(400) {
             self.recent = self.random.within(0..KEYS as u64) as usize;
+        }
+        if !self.focus.is_empty() && !self.focus.contains(&self.recent) {
+            self.recent = *self.random.pick(&Vec::from_iter(self.focus.iter().copied()));
         }
         self.recent
     }
@@ -373,6 +450,10 @@ impl Workload {
                 command.push(arg);
             }
         }
+
+        if self.features.has(Feature::WideCommands) && self.random.chance(300) {
+            widen(&mut command);
+        }
         command
     }
 
@@ -380,7 +461,10 @@ impl Workload {
     fn key(&mut self, family: Option<Family>, is_first: bool) -> String {
         let family = family.filter(|_| !self.random.chance(30));
         let fits = |key: &KeyId| family.is_none_or(|family| self.keys[*key].family == family);
-        let fitting: Vec<KeyId> = (0..KEYS).filter(fits).collect();
+        let mut fitting: Vec<KeyId> = (0..KEYS).filter(fits).collect();
+        if is_first && fitting.iter().any(|key| self.focus.contains(key)) {
+            fitting.retain(|key| self.focus.contains(key));
+        }
 
         let key = if is_first && fitting.contains(&self.recent) { self.recent } else { *self.random.pick(&fitting) };
         if is_first {
@@ -400,8 +484,8 @@ impl Workload {
             "$x" => "0".into(),
             "$t" => self.random.pick(self.ttls_ms).to_string(),
             "$c" => self.random.pick(&CHANNELS).to_string(),
-            "$b" => BLOCK_TIMEOUT.as_secs_f64().to_string(),
-            "$B" => BLOCK_TIMEOUT.as_millis().to_string(),
+            "$b" => self.block_timeout.as_secs_f64().to_string(),
+            "$B" => self.block_timeout.as_millis().to_string(),
             "$e" => {
                 self.stream_ids += 1;
                 format!("{}-0", self.stream_ids)
@@ -428,6 +512,7 @@ impl Workload {
     fn value(&mut self) -> String {
         let padding = match self.random.within(0..20) {
             0 => 100,
+            5..8 if self.features.has(Feature::HugeValues) => self.random.within(20_000..60_000),
             1..5 if self.has_limit() => self.random.within(500..4000),
             _ => 0,
         };
@@ -435,4 +520,34 @@ impl Workload {
         self.values += 1;
         format!("v{}{}", self.values, ".".repeat(padding as usize))
     }
+}
+
+/// Puts many absent keys before each key of a command, if that does not change its effect.
+fn widen(command: &mut Args) {
+    let (count_at, keys) = match &*command[0] {
+        "DEL" | "UNLINK" | "EXISTS" | "MGET" | "SUNION" => (None, 1..command.len()),
+        "BLPOP" | "BRPOP" | "BZPOPMIN" | "BZPOPMAX" => (None, 1..command.len() - 1),
+        "LMPOP" | "ZMPOP" => (Some(1), 2..4),
+        "BLMPOP" | "BZMPOP" => (Some(2), 3..5),
+        "XREAD" => {
+            let first = 1 + command.iter().position(|word| word == "STREAMS").expect("XREAD has streams");
+            (None, first..first + (command.len() - first) / 2)
+        }
+        _ => return,
+    };
+
+    let mut wide = Args::new();
+    for key in &command[keys.clone()] {
+        wide.extend((wide.len()..wide.len() + ABSENT_KEYS).map(|number| format!("absent:{number}")));
+        wide.push(key.clone());
+    }
+
+    if let Some(at) = count_at {
+        command[at] = wide.len().to_string();
+    }
+    if command[0] == "XREAD" {
+        // Every stream is read from its start.
+        command.extend(std::iter::repeat_n("0".into(), wide.len() - keys.len()));
+    }
+    command.splice(keys, wide);
 }

@@ -1,0 +1,131 @@
+//! Blocked clients in a healthy cluster, which must be served exactly when one server would serve them.
+//!
+//! Several clients block one after the other. Another then sends a few units on their keys. One server serves the
+//! oldest waiter that a unit has made ready before it runs the next unit, so there is only one right order.
+
+use super::driver::{Checked, Client, Driver};
+use super::features::Feature;
+use super::model::Span;
+use super::unit::{Outcome, Unit};
+use super::workload::LONG_BLOCK_TIMEOUT;
+use crate::net::now;
+use dcache_protocol::resp::value::Value;
+use futures_util::future::join_all;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The time after which a blocking command in a healthy cluster has either returned or blocked.
+pub const BLOCKED_AFTER: Duration = Duration::from_millis(60);
+
+/// A unit that has run.
+struct Finished<'a> {
+    client: &'a Client,
+    unit: &'a Unit,
+    outcome: Outcome,
+    span: Span,
+}
+
+impl Driver {
+    /// Blocks a few new clients, and sends units on their keys through `writer`.
+    pub async fn wake_waiters(&mut self, writer: &mut Client) -> Checked {
+        let Some((waiting, units)) = self.workload.waiters_and_writes() else { return Ok(()) };
+        let mut clients = Vec::new();
+        for _ in &waiting {
+            let Some(client) = Client::connect(&self.world, &[], self.version).await else { return Ok(()) };
+            clients.push(client);
+        }
+        self.world.count_success(Feature::Waiters.counter());
+
+        let world = &self.world.clone();
+        let began = now();
+        let waits = clients.iter_mut().zip(&waiting).zip(0..).map(|((client, unit), place)| async move {
+            sleep(BLOCKED_AFTER * place).await;
+            client.run(world, std::slice::from_ref(unit)).await
+        });
+        let pipeline_length = if world.random(0..2) == 0 { 1 } else { units.len() };
+        let writes = async {
+            sleep(BLOCKED_AFTER * waiting.len() as u32).await;
+
+            let mut results = Vec::new();
+            for pipeline in units.chunks(pipeline_length) {
+                let (outcomes, span) = writer.run(world, pipeline).await;
+                results.extend(outcomes.into_iter().map(|outcome| (outcome, span)));
+            }
+            (results, now() + BLOCKED_AFTER < began + LONG_BLOCK_TIMEOUT)
+        };
+        let (waited, (wrote, is_in_time)) = tokio::join!(join_all(waits), writes);
+
+        if !is_in_time {
+            self.oracle.give_up();
+        }
+
+        let waiters = clients.iter().zip(&waiting).zip(waited);
+        let waiters = waiters.map(|((client, unit), (mut outcomes, span))| Finished {
+            client,
+            unit,
+            outcome: outcomes.remove(0),
+            span,
+        });
+        let writes =
+            units.iter().zip(wrote).map(|(unit, (outcome, span))| Finished { client: writer, unit, outcome, span });
+
+        let checked = self.check_service(waiters.collect(), writes.collect());
+        checked.map_err(|violation| format!("waiters were served wrongly: {violation}"))
+    }
+
+    /// Checks the units in the order of one server.
+    fn check_service(&mut self, waiters: Vec<Finished<'_>>, writes: Vec<Finished<'_>>) -> Checked {
+        let mut blocked = Vec::new();
+        for waiter in waiters {
+            let arrival = Span { end: waiter.span.end.min(waiter.span.start + BLOCKED_AFTER), ..waiter.span };
+            let has_failed = matches!(waiter.outcome, Outcome::Replied(Value::Error(_))) && arrival == waiter.span;
+
+            if has_failed {
+                self.check_finished(&waiter)?;
+            } else {
+                blocked.push(waiter);
+                self.serve_ready(&mut blocked, arrival)?;
+            }
+        }
+
+        for write in &writes {
+            self.check_finished(write)?;
+            self.serve_ready(&mut blocked, write.span)?;
+        }
+
+        blocked.iter().try_for_each(|waiter| self.check_finished(waiter))
+    }
+
+    /// Checks and removes the waiters that find data during `span`, oldest first.
+    fn serve_ready(&mut self, blocked: &mut Vec<Finished<'_>>, span: Span) -> Checked {
+        let mut at = 0;
+        while let Some(waiter) = blocked.get(at) {
+            let permits = self.permits();
+            let context = self.context(waiter.client, waiter.unit, &waiter.outcome, span, &permits);
+
+            match self.oracle.finds_data(waiter.unit, context) {
+                Some(true) => {
+                    let waiter = blocked.remove(at);
+                    self.check_finished(&Finished { span, ..waiter })?;
+
+                    // A move may have made an older waiter ready.
+                    at = 0;
+                }
+                Some(false) => at += 1,
+                None => {
+                    self.oracle.give_up();
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_finished(&mut self, Finished { client, unit, outcome, span }: &Finished<'_>) -> Checked {
+        self.note_outcome(client, unit, outcome)?;
+        self.observers.expect_events(None, unit, &self.workload.keys);
+
+        let permits = self.permits();
+        self.oracle.check(unit, outcome, self.context(client, unit, outcome, *span, &permits))
+    }
+}
