@@ -6,10 +6,10 @@
 //! ```text
 //! (database, key) ─► places, oldest first ─┬─ local client, all keys local ─► the thread that made the key ready runs
 //!                                          │                                  the request and hands over the reply
-//!                                          └─ client with remote keys ─► its gateway is notified and retries the request
+//!                                          └─ client with remote keys ─► the key is held while its gateway is notified and retries
 //! ```
 //!
-//! The first case is in [`serve`], and the second in [`crate::gateway::blocking`].
+//! The first case is in [`serve`], and the second in [`turns`] and [`crate::gateway::blocking`].
 //!
 //! A pop *yields* an element that is reserved for an older waiter, although that waiter may have left. It has then never
 //! seen the key empty, so a null would be wrong. At its timeout, it makes a last attempt that ignores reservations.
@@ -18,8 +18,8 @@
 //! waiters, a write costs one extra relaxed load. No wakeup is lost, because a waiter joins the queues before it rechecks
 //! its keys under their locks, and a writer changes a key under its lock before it checks the queues.
 //!
-//! LOCK: `serving` is taken before a stripe's lock. `queues` and a waiter's own locks are leaf locks, taken in that
-//! order.
+//! LOCK: `serving` is taken before a stripe's lock. `queues` is taken before the lock table and a waiter's own locks,
+//! which are leaf locks.
 //!
 //! The commands themselves are in [`dcache_commands::blocking`], and the protocol between nodes is in
 //! `blocking/peers.rs`.
@@ -29,6 +29,7 @@ mod peers;
 mod serve;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 use crate::gateway::{Origin, PendingReply};
 use crate::node::Node;
@@ -37,8 +38,8 @@ pub(crate) use arrival::Arrival;
 use arrival::Arrivals;
 use dcache_commands::Command;
 use dcache_engine::Kind;
-use dcache_keyspace::WaitsFor;
 use dcache_keyspace::stream::read::claim_idle_time;
+use dcache_keyspace::{StreamWant, WaitsFor};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::reply::Reply;
@@ -56,12 +57,13 @@ use dcache_state::view::{Owner, View};
 use parking_lot::Mutex;
 use peers::Registration;
 pub(crate) use peers::Requester;
-pub(crate) use serve::WaitedKey;
+pub(crate) use serve::{Occasion, WaitedKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use turns::Turns;
 
 /// Maximum number of keys that one request can block on.
 pub(crate) const KEYS_MAX: usize = 4096;
@@ -104,6 +106,8 @@ struct WaiterState {
     is_busy: bool,
     /// Whether the connection must retry the request.
     again: bool,
+    /// The nodes that have signalled the client's turn since its last attempt.
+    signals: Vec<NodeId>,
     end: Option<WaitEnd>,
 }
 
@@ -148,6 +152,17 @@ impl Waiter {
         self.client.wake();
     }
 
+    /// Like [`Waiter::retry`], because node `at` has data for the client.
+    fn signal(&self, at: NodeId) {
+        let mut state = self.state.lock();
+        if !state.signals.contains(&at) {
+            state.signals.push(at);
+        }
+
+        drop(state);
+        self.retry();
+    }
+
     /// Ends the wait with `end`, unless it already has an outcome.
     fn end(&self, end: WaitEnd) {
         self.state.lock().end.get_or_insert(end);
@@ -178,14 +193,17 @@ impl Waiter {
 struct QueuePlace {
     waiter: WaiterRef,
     kind: Kind,
-    when_gone: bool,
+    want: Option<StreamWant>,
 }
 
 impl QueuePlace {
-    /// Returns `true` if serving this waiter consumes data that later waiters could have had. New stream entries are
-    /// available to all waiters.
-    fn takes_turns(&self) -> bool {
-        self.kind != Kind::Stream
+    fn new(waiter: WaiterRef, waits_for: &WaitsFor, key_index: usize) -> QueuePlace {
+        QueuePlace { waiter, kind: waits_for.kind, want: waits_for.wants.get(key_index).cloned() }
+    }
+
+    /// Returns whether the wait also ends if the key is deleted or changes its type.
+    fn ends_when_gone(&self) -> bool {
+        matches!(self.want, Some(StreamWant::Undelivered(_)))
     }
 }
 
@@ -202,6 +220,7 @@ struct WaiterQueue {
     /// The entries of the clients that wait for this key, keyed by order of arrival, oldest first.
     places: BTreeMap<Arrival, QueuePlace>,
     when_gone: usize,
+    turns: Turns,
 }
 
 /// The registry of this node's blocked clients, and of other nodes' clients that wait for its keys.
@@ -234,6 +253,10 @@ struct KeyQueues {
     /// Keys to check in the next background step.
     soon: Vec<(u16, Box<[u8]>)>,
     walk: peers::WaitedKeysWalk,
+    /// The keys that may be held for their waiters.
+    held: BTreeSet<WaitedKey>,
+    /// The gateways whose clients have let a hold expire, and that have not been heard from since.
+    silent: BTreeSet<NodeId>,
 }
 
 impl fmt::Debug for Waiters {
@@ -249,7 +272,7 @@ impl KeyQueues {
             return Err(WireError::Other("ERR too many blocked clients".into()));
         }
         let queue = self.keys.entry((database, key.into())).or_default();
-        let when_gone = usize::from(place.when_gone);
+        let when_gone = usize::from(place.ends_when_gone());
         if queue.places.insert(age, place).is_none() {
             queue.when_gone += when_gone;
             self.bytes += key.len() + PLACE_BYTES;
@@ -265,7 +288,8 @@ impl KeyQueues {
         let place_of = (database, Box::from(key));
         let Some(queue) = self.keys.get_mut(&place_of) else { return };
         let Some(place) = queue.places.remove(&age) else { return };
-        queue.when_gone -= usize::from(place.when_gone);
+        queue.when_gone -= usize::from(place.ends_when_gone());
+        queue.turns.end(age);
         if queue.places.is_empty() {
             self.keys.remove(&place_of);
         }
@@ -353,12 +377,8 @@ impl Waiters {
     fn place(&self, waiter: &Arc<Waiter>, waits_for: &WaitsFor) -> Result<(), WireError> {
         let mut queues = self.queues.lock();
         let mut placed = waiter.placed.lock();
-        for key in &waits_for.keys {
-            let place = QueuePlace {
-                waiter: WaiterRef::Own(Arc::clone(waiter)),
-                kind: waits_for.kind,
-                when_gone: waits_for.when_gone,
-            };
+        for (index, key) in waits_for.keys.iter().enumerate() {
+            let place = QueuePlace::new(WaiterRef::Own(Arc::clone(waiter)), waits_for, index);
             queues.put(self, (waiter.context.database, key), waiter.arrival(), place)?;
             placed.push(key.clone());
         }
@@ -369,7 +389,11 @@ impl Waiters {
     fn unplace(&self, waiter: &Waiter) {
         let mut queues = self.queues.lock();
         for key in waiter.placed.lock().drain(..) {
-            queues.take_out(self, (waiter.context.database, &key), waiter.arrival());
+            let key = (waiter.context.database, key);
+            queues.take_out(self, (key.0, &key.1), waiter.arrival());
+            if queues.held.contains(&key) {
+                queues.soon.push(key);
+            }
         }
     }
 
@@ -540,8 +564,13 @@ impl Blocked {
 
     /// Replaces the request that is used for retries. This is needed if the original would mean something else later,
     /// as `$` does in `XREAD`.
-    pub(crate) fn rewrite(&self, request: Vec<u8>) {
-        *self.waiter.request.lock() = request.into();
+    pub(crate) fn rewrite(&self, request: Arc<[u8]>) {
+        *self.waiter.request.lock() = request;
+    }
+
+    /// Returns the nodes that have signalled the client's turn since the last call.
+    pub(crate) fn take_signals(&self) -> Vec<NodeId> {
+        std::mem::take(&mut self.waiter.state.lock().signals)
     }
 
     /// Records that `node` has registered this waiter and must be notified when the wait ends.
@@ -559,7 +588,7 @@ impl Blocked {
         self.until = waits_for.until;
         self.registry.place(&self.waiter, &waits_for)?;
         if let Some(request) = waits_for.request {
-            self.rewrite(request);
+            self.rewrite(request.into());
         }
         self.has_waited = true;
         Ok(())

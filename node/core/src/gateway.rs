@@ -14,6 +14,8 @@
 //! a sub-request whose node was unreachable, and an ordinary read whose outcome is unknown (`retry.rs`). A write with
 //! an unknown outcome is never resent, and the client gets an error saying that it is unconfirmed.
 //!
+//! A request that waits several times, such as `WAIT`, `SCAN` or `BLPOP`, is an `async fn` (`coroutine.rs`).
+//!
 //! `SCAN` visits the slots in order (`scan.rs`). A scan of a pinned database goes only to its owner.
 
 pub(crate) mod admit;
@@ -21,14 +23,15 @@ mod apply_barrier;
 pub(crate) mod blocking;
 pub(crate) mod broadcast;
 mod channels;
-mod disk_wait;
+pub(crate) mod coroutine;
+pub(crate) mod disk_wait;
 mod everywhere;
 mod flush;
 pub(crate) mod in_order;
 mod invalidate;
 pub(crate) mod merge;
 mod partial;
-mod receipt;
+pub(crate) mod receipt;
 pub(crate) mod replica_wait;
 mod retry;
 mod scan;
@@ -56,11 +59,11 @@ use crate::job::Job;
 use crate::memcached;
 use crate::memcached::binary::{PendingResponse, convert_reply};
 use crate::node::Node;
-use crate::transaction::WatchedKeys;
+use coroutine::{Coroutine, Progress};
 use dcache_commands::{self as command, Command, Merge};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::{DataHeader, DataStatus, RequestContext, ServedTimes};
-use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
+use dcache_protocol::resp::parse::{self, Args, Limits, Parser};
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{Epoch, NodeId};
@@ -77,6 +80,7 @@ use dcache_state::monitoring::usage::sampler::SampledRequest;
 use dcache_state::sub_request::{ForwardError, SubRequest};
 use dcache_state::view::{View, ViewNode};
 use retry::CompletedReply;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -170,26 +174,12 @@ enum ReplyPlan {
     Whole,
     /// A multi-key request, split into one fragment per node.
     Split { merge: Merge, fragments: Vec<Fragment> },
-    /// A request that every node runs on its own keys.
-    Everywhere(Box<everywhere::Everywhere>),
-    /// `SCAN` on one node.
-    Cursor(Box<scan::PendingPage>),
-    /// `WAIT`: polls until enough replicas have the client's writes.
-    WaitForReplicas(replica_wait::AwaitedReplicas),
-    /// `SAVE` and similar commands: polls until the disk has done its work.
-    Disk(Box<disk_wait::AwaitedDisk>),
     /// A request that has run locally and is being broadcast to other nodes.
     Broadcast(broadcast::BroadcastReply),
-    /// A request that has run locally and waits for other nodes to acknowledge it.
-    Receipt(receipt::AwaitedReply),
     /// Invalidation records that are being sent to all nodes.
     Invalidate(Box<invalidate::InvalidationRounds>),
-    /// Fetches the fingerprints of watched keys.
-    Watched(WatchedKeys),
     /// A job on this node: a script, a round or a parked request.
     Script(scripts::Running),
-    /// Waits until all nodes have applied a committed metadata change.
-    ApplyBarrier(apply_barrier::Spread),
     /// Asks the other nodes for the source of an unknown script.
     Search(Box<scripts::ScriptSearch>),
     /// Memcached replies, concatenated in key order.
@@ -198,8 +188,8 @@ enum ReplyPlan {
     Pipeline(Arc<Job>),
     /// A read that tries the replicas in this node's zone first.
     Detour(Box<zone::Detour>),
-    /// Tries the keys of a blocking command, one owner at a time.
-    Blocking(Box<blocking::BlockingAttempt>),
+    /// A request that waits several times.
+    Coroutine(Box<Coroutine>),
 }
 
 /// The keys of a split request that belong to one node.
@@ -408,10 +398,10 @@ impl PendingReply {
             self.note_unanswered(&replies);
         }
         if !matches!(self.plan, ReplyPlan::Whole) && self.origin.command.is_write() {
-            self.note_partial_run(&replies);
+            self.note_partial_run();
         }
 
-        let origin = self.origin;
+        let mut origin = self.origin;
         let binary = self.binary.take();
         let stats = node.stats().worker(origin.worker);
         let start = out.len();
@@ -424,12 +414,21 @@ impl PendingReply {
         let sampled = sampler.sample().map(|weight| self.sampled(node, weight));
 
         let result = match self.plan {
-            ReplyPlan::Blocking(_) => match self.settle_blocking(node, replies, out) {
-                Ok(blocking::NextAttempt::Wait(blocked)) => return ReplyOutcome::Wait(blocked),
-                Ok(blocking::NextAttempt::Forward(pending_reply)) => Ok(Some(pending_reply)),
-                Ok(blocking::NextAttempt::Done) => Ok(None),
-                Err(error) => Err(error),
-            },
+            ReplyPlan::Coroutine(coroutine) => {
+                let peers = Rc::clone(&coroutine.peers);
+                let progress = coroutine.resume(replies);
+                origin = peers.origin();
+
+                match progress {
+                    Ok(Progress::Blocked(blocked)) => return ReplyOutcome::Wait(blocked),
+                    Ok(Progress::Pending(pending_reply)) => Ok(Some(pending_reply)),
+                    Ok(Progress::Replied(reply)) => {
+                        out.append_as_one(reply);
+                        Ok(None)
+                    }
+                    Err(error) => Err(error),
+                }
+            }
             _ => self.settle(node, replies, out),
         };
 
@@ -495,33 +494,6 @@ impl PendingReply {
         node.sampled(&node.view(), weight, key, self.origin.context.client, bytes_in)
     }
 
-    /// Like `settle`, but for a blocking command: processes the replies to the sub-requests and returns the command's
-    /// next step.
-    fn settle_blocking(
-        self,
-        node: &Node,
-        replies: Vec<Result<Vec<u8>, ForwardError>>,
-        out: &mut ReplyBuffer,
-    ) -> Result<blocking::NextAttempt, WireError> {
-        let PendingReply {
-            sub_requests,
-            plan: ReplyPlan::Blocking(trying),
-            origin,
-            commit_waits: held,
-            is_overtaken,
-            ..
-        } = self
-        else {
-            return Err(WireError::Syntax);
-        };
-        out.commit_waits = held;
-        let view = node.view();
-        let completed =
-            CompletedReply { node, view: &view, sub_requests: &sub_requests, origin, is_follower: false, is_overtaken };
-        let reply = replies.into_iter().next();
-        trying.settle(node, origin, reply, |error| completed.explain(0, error), out)
-    }
-
     /// Writes the reply, or returns the pending reply for the next attempt.
     fn settle(
         self,
@@ -538,22 +510,12 @@ impl PendingReply {
         match plan {
             ReplyPlan::Whole => completed.settle_whole(replies, out),
             ReplyPlan::Split { merge, fragments } => completed.settle_split(merge, fragments, replies, out),
-            ReplyPlan::Everywhere(all) => completed.settle_everywhere(*all, replies, out),
-            ReplyPlan::Cursor(pending) => {
-                let reply = replies.into_iter().next().unwrap_or(Err(ForwardError::Unreachable));
-                completed.settle_page(*pending, reply, out)
-            }
-            ReplyPlan::WaitForReplicas(awaited) => Ok(awaited.settle(node, &view, origin, replies, out)),
-            ReplyPlan::Disk(awaited) => awaited.settle(node, origin, out),
             ReplyPlan::InOrder(responses) => Ok(completed.settle_in_order(responses, replies, out)),
-            ReplyPlan::ApplyBarrier(spread) => Ok(completed.settle_spread(spread, &replies, out)),
             ReplyPlan::Script(running) => completed.settle_script(running, out),
             ReplyPlan::Search(search) => completed.settle_search(*search, replies, out),
-            ReplyPlan::Watched(watched) => completed.settle_watched(watched, replies, out),
             ReplyPlan::Invalidate(rounds) => completed.settle_invalidation(*rounds, replies, out),
             ReplyPlan::Broadcast(broadcast) => broadcast.settle(origin.context.version, replies, out).map(|()| None),
-            ReplyPlan::Receipt(awaited) => awaited.settle(node, origin, out).map(|()| None),
-            ReplyPlan::Blocking(_) | ReplyPlan::Pipeline(_) | ReplyPlan::Detour(_) => Ok(None),
+            ReplyPlan::Coroutine(_) | ReplyPlan::Pipeline(_) | ReplyPlan::Detour(_) => Ok(None),
         }
     }
 }
@@ -702,6 +664,9 @@ impl PendingReply {
 /// Parses a request that this node encoded itself, and returns its arguments.
 fn own_request<'a>(parser: &'a mut Parser, request: &'a [u8]) -> Args<'a> {
     let progress = parser.parse(request);
-    assert!(matches!(progress, Ok(Progress::Request { .. })), "a request encoded by this node is complete and valid");
+    assert!(
+        matches!(progress, Ok(parse::Progress::Request { .. })),
+        "a request encoded by this node is complete and valid"
+    );
     parser.args(request)
 }

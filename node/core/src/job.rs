@@ -124,8 +124,6 @@ pub struct Job {
 pub(crate) struct Mover {
     pub gateway: NodeId,
     pub token: u64,
-    /// The database and the key that it waits for.
-    pub source: (u16, Box<[u8]>),
 }
 
 /// The reason for aborting a script early.

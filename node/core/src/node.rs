@@ -71,13 +71,14 @@ use policies::{configure, configure_tags};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use upkeep::Upkeep;
 
 /// A cache node: its keyspace, view, clients and counters. Shared by all workers.
 #[derive(Debug)]
 pub struct Node {
+    me: Weak<Node>,
     pub(crate) config: Config,
     started: Duration,
     pub(crate) time: time::Time,
@@ -135,7 +136,7 @@ pub struct Node {
 }
 
 /// A private node that runs requests, one at a time, on values fetched from other nodes.
-pub(crate) struct ScratchNode(pub Mutex<Box<Node>>);
+pub(crate) struct ScratchNode(pub Mutex<Arc<Node>>);
 
 impl std::fmt::Debug for ScratchNode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -145,7 +146,16 @@ impl std::fmt::Debug for ScratchNode {
 
 impl Node {
     /// Creates a node with `metadata` as its initial view.
-    pub fn new(config: Config, metadata: Arc<Metadata>) -> Node {
+    pub fn new(config: Config, metadata: Arc<Metadata>) -> Arc<Node> {
+        Arc::new_cyclic(|me| Node::with_handle(config, metadata, me))
+    }
+
+    /// Returns another reference to this node.
+    pub(crate) fn shared(&self) -> Arc<Node> {
+        self.me.upgrade().expect("the node is in use")
+    }
+
+    fn with_handle(config: Config, metadata: Arc<Metadata>, me: &Weak<Node>) -> Node {
         let engine_config = dcache_engine::EngineConfig {
             memory_bytes: config.memory_bytes,
             slots: SLOTS,
@@ -191,6 +201,7 @@ impl Node {
         let interests = Interests::new(&view, started);
 
         let node = Node {
+            me: me.clone(),
             started,
             time,
             keyspace,

@@ -43,13 +43,13 @@ impl Context<'_> {
 
     /// Returns whether the elements at `key` are reserved for clients that blocked earlier.
     pub fn is_promised(&self, key: &[u8]) -> bool {
-        self.promised.iter().any(|promised| **promised == *key)
+        self.promised.binary_search_by(|promised| (**promised).cmp(key)).is_ok()
     }
 
     /// Records that the client should block, if allowed, until one of `keys` holds a value of type `kind`.
     pub fn wait_for(&mut self, kind: Kind, keys: &[&[u8]], until: Option<Duration>) {
         let keys = keys.iter().map(|key| Box::from(*key)).collect();
-        *self.waits_for = Some(Box::new(WaitsFor { kind, keys, until, when_gone: false, request: None }));
+        *self.waits_for = Some(Box::new(WaitsFor { kind, keys, until, wants: Vec::new(), request: None }));
     }
 }
 

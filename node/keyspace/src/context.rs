@@ -7,7 +7,9 @@
 use super::{KeyPlace, Keyspace};
 use crate::events::{EventClass, KeyEvent};
 use crate::namespaces::Namespaces;
-use dcache_engine::{Class, EntryRef, Guard, Kind, NamespaceId, OutOfMemory, Refused, ValueRef, Writer, charge};
+use dcache_engine::{
+    Class, EntryRef, Guard, Kind, NamespaceId, OutOfMemory, Refused, Stream, StreamId, ValueRef, Writer, charge,
+};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::parse::Args;
@@ -39,11 +41,36 @@ pub struct WaitsFor {
     pub keys: Vec<Box<[u8]>>,
     /// The deadline on the monotonic clock. `None` blocks indefinitely.
     pub until: Option<Duration>,
-    /// Whether the request is also retried when a key is deleted or changes type.
-    pub when_gone: bool,
+    /// The entries that end the wait, for each of the keys. Empty unless these are streams.
+    pub wants: Vec<StreamWant>,
     /// The encoded request to retry instead of the original, if the original would mean something else later (`XREAD`
     /// with `$`).
     pub request: Option<Vec<u8>>,
+}
+
+/// The entries of one stream that a blocked reader waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StreamWant {
+    /// Those after this ID.
+    After(StreamId),
+    /// Those that this group has not received. The wait also ends if the group is gone.
+    Undelivered(Box<[u8]>),
+}
+
+impl StreamWant {
+    /// Returns whether the reader would get a reply. `stream` is `None` if the key holds none.
+    pub fn is_met(&self, stream: Option<&Stream>) -> bool {
+        let has_after = |stream: &Stream, id: StreamId| {
+            id.next().is_some_and(|next| stream.range(next..=StreamId::MAX).next().is_some())
+        };
+
+        match self {
+            StreamWant::After(id) => stream.is_some_and(|stream| has_after(stream, *id)),
+            StreamWant::Undelivered(group) => {
+                stream.and_then(|stream| Some(has_after(stream, stream.group(group)?.last_delivered()))).unwrap_or(true)
+            }
+        }
+    }
 }
 
 /// The execution context of one key command.
@@ -78,7 +105,7 @@ pub struct Context<'a> {
     pub args: Args<'a>,
     /// The request's first key, with its precomputed slot and hash.
     pub first_key: Option<(&'a [u8], &'a KeyPlace)>,
-    /// Keys whose elements are reserved for clients that blocked earlier. Blocking commands treat them as empty.
+    /// Keys whose elements are reserved for clients that blocked earlier. Blocking commands treat them as empty. Sorted.
     pub promised: &'a [Box<[u8]>],
     /// The output for a blocking command that found no data: the condition to wait for, if the client may block.
     pub waits_for: &'a mut Option<Box<WaitsFor>>,

@@ -51,8 +51,8 @@ pub mod string;
 pub mod tag;
 
 pub use context::{
-    Context, KeyRestrictions, Slots, VisibleKeys, WaitsFor, refused, string_of, text, unknown_subcommand_or_arity,
-    wrong_arity,
+    Context, KeyRestrictions, Slots, StreamWant, VisibleKeys, WaitsFor, refused, string_of, text,
+    unknown_subcommand_or_arity, wrong_arity,
 };
 
 pub use dcache_protocol::glob;

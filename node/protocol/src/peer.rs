@@ -310,6 +310,9 @@ pub enum PeerCommand {
     /// Runs a blocking command for another node's client. Arguments: that node's ID and incarnation, the client's
     /// number (0 if it does not wait), and the request.
     Block,
+    /// Like `Block`, for a pop. Two more arguments precede the request: the range of its keys from which it may pop. If
+    /// the first key with data is outside that range, the reply is its position.
+    Poll,
     /// Queries which replicas have a client's writes, for `WAIT`. Arguments: the number, term and log position of each
     /// partition.
     ReplicaAcks,
@@ -341,9 +344,10 @@ pub enum PeerCommand {
 
 impl PeerCommand {
     /// All peer commands.
-    pub const ALL: [PeerCommand; 13] = [
+    pub const ALL: [PeerCommand; 14] = [
         PeerCommand::Acts,
         PeerCommand::Block,
+        PeerCommand::Poll,
         PeerCommand::ReplicaAcks,
         PeerCommand::Exec,
         PeerCommand::Invalidate,
@@ -364,6 +368,7 @@ impl PeerCommand {
         match self {
             PeerCommand::Acts => b"dcache.acts",
             PeerCommand::Block => b"dcache.block",
+            PeerCommand::Poll => b"dcache.poll",
             PeerCommand::ReplicaAcks => b"dcache.copies",
             PeerCommand::Exec => b"dcache.exec",
             PeerCommand::Invalidate => b"dcache.mark",

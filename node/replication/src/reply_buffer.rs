@@ -114,6 +114,13 @@ impl ReplyBuffer {
             self.commit_waits.push(CommitWait { start: wait.start + offset, end: wait.end + offset, ..*wait });
         }
     }
+
+    /// Appends one reply, all of which waits for each of its commit waits.
+    pub fn append_as_one(&mut self, reply: ReplyBuffer) {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(&reply.bytes);
+        self.hold_until(start, reply.commit_waits);
+    }
 }
 
 impl From<Vec<u8>> for ReplyBuffer {

@@ -376,7 +376,7 @@ fn new_core(
     metadata: &Metadata,
     clients_max: usize,
 ) -> anyhow::Result<Arc<dcache_core::Node>> {
-    let core = Arc::new(dcache_core::Node::new(
+    let core = dcache_core::Node::new(
         dcache_core::Config {
             id: me.id,
             incarnation: me.incarnation,
@@ -393,7 +393,7 @@ fn new_core(
             process_id: std::process::id(),
         },
         Arc::new(metadata.clone()),
-    ));
+    );
 
     compression::prepare(&core);
     core.show_directives(config.redis.values.clone());

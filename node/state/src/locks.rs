@@ -74,6 +74,8 @@ pub enum Holder {
     Save,
     /// May wait for locks on other nodes.
     Round,
+    /// Keeps a key as it is until the remote waiters that it has woken come for it. See [`Locks::pass_turns`].
+    Turn,
     /// A job for a script thread on this node, with a number that identifies it.
     Script(usize),
 }
@@ -135,6 +137,8 @@ pub struct Announcement {
     commands: AtomicU32,
     /// The claim that the thread acts for, or 0.
     claim: AtomicU32,
+    /// 1 while the thread passes the claims of [`Holder::Turn`].
+    passes_turns: AtomicU32,
     thin_set: HeldSlots,
 }
 
@@ -286,14 +290,30 @@ impl Locks {
         if id == Thin::id_in(lock.slot) || (id == SET_ID && own.thin_set.contains(lock.slot)) {
             return true;
         }
-        self.counts.thin_in(lock.slot).is_none() && self.table.lock().admits_command(id, lock)
+        let passes_turns = own.passes_turns.load(Relaxed) != 0;
+        self.counts.thin_in(lock.slot).is_none() && self.table.lock().admits_command(id, lock, passes_turns)
     }
 
     /// Creates an empty claim for a request on `thread`.
     #[inline]
     pub fn claim(&self, thread: usize, holder: Holder) -> Claim {
         let handle = Arc::clone(&self.handles[thread.min(self.handles.len() - 1)]);
-        Claim { handle, id: 0, thin: None, holder }
+        let passes_turns = self.announcement(thread).passes_turns.load(Relaxed) != 0 && holder != Holder::Turn;
+        Claim { handle, id: 0, thin: None, holder, passes_turns }
+    }
+
+    /// Lets the commands and new claims of `thread` pass the claims of [`Holder::Turn`], and those that wait behind them.
+    pub fn pass_turns(&self, thread: usize) -> KeyGuard<'_> {
+        let cell = &self.announcement(thread).passes_turns;
+        let before = cell.load(Relaxed);
+        cell.store(1, Relaxed);
+
+        KeyGuard { cell, before, _holding: Holding::Nothing }
+    }
+
+    /// Returns whether `thread` has announced a command.
+    pub fn has_announcement(&self, thread: usize) -> bool {
+        self.announcement(thread).slot.load(Relaxed) != 0
     }
 
     /// Lets `thread` use the keys of a granted claim.
@@ -391,6 +411,7 @@ pub struct Claim {
     /// Set instead of `id` while the claim is thin, or does not know that it has been inflated.
     thin: Option<Thin>,
     holder: Holder,
+    passes_turns: bool,
 }
 
 impl std::fmt::Debug for Claim {
@@ -428,6 +449,9 @@ impl Claim {
             }
 
             table.register(&mut self.id, self.holder);
+            if self.passes_turns {
+                table.pass_turns(self.id);
+            }
             table.acquire(self.id, merged.as_deref().unwrap_or(wanted), on_conflict)
         })
     }

@@ -31,7 +31,7 @@ pub fn node() -> &'static Arc<Node> {
             memory_ceiling_bytes: None,
             renames: Default::default(),
         };
-        Arc::new(Node::new(config, Arc::new(Metadata::standalone(record))))
+        Node::new(config, Arc::new(Metadata::standalone(record)))
     })
 }
 

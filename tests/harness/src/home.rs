@@ -31,8 +31,8 @@ const LOCAL_PORTS_PER_HOME: u16 = 100;
 /// Returns the path of the binary under test: `DCACHE_TEST_BINARY`, or the one that Cargo built with this test.
 pub fn binary() -> &'static str {
     static PATH: LazyLock<String> = LazyLock::new(|| {
-        let built = || std::env::current_exe().unwrap().parent().unwrap().with_file_name("dcache");
-        let path = std::env::var_os("DCACHE_TEST_BINARY").map_or_else(built, PathBuf::from);
+        let path = std::env::var_os("DCACHE_TEST_BINARY").or_else(|| std::env::var_os("CARGO_BIN_EXE_dcache"));
+        let path = path.expect("run the test with Cargo, or set DCACHE_TEST_BINARY");
         std::path::absolute(path).unwrap().into_os_string().into_string().unwrap()
     });
     &PATH

@@ -23,7 +23,7 @@ pub fn start(memory_bytes: u64, clock: Clock) -> (Arc<Node>, Session) {
         memory_ceiling_bytes: None,
         renames: Default::default(),
     };
-    let node = Arc::new(Node::new(config, Arc::new(Metadata::standalone(record(memory_bytes)))));
+    let node = Node::new(config, Arc::new(Metadata::standalone(record(memory_bytes))));
     node.renew_lease(Duration::from_secs(1000));
     let session =
         Session::new(&node, ListenerKind::Gateway, 0, "127.0.0.1:5".into(), "127.0.0.1:1".into(), Arc::new(|| {}));

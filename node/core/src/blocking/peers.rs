@@ -13,7 +13,7 @@
 //! later waiters on any node cannot take that element. If the requester does not retry in time, it is notified again,
 //! and so is the next waiter. A client that waits for both local and remote keys is also a requester on its own node.
 
-use super::serve::WaitedKey;
+use super::serve::{Occasion, WaitedKey};
 use super::{Arrival, KeyQueues, QueuePlace, WaiterRef, Waiters};
 use crate::node::Node;
 use dcache_keyspace::WaitsFor;
@@ -106,6 +106,7 @@ impl KeyQueues {
 
     /// Removes a requester and schedules a check of its keys, so that the waiters behind it get their turn.
     pub(super) fn give_up(&mut self, registry: &Waiters, node: NodeId, token: u64) {
+        self.silent.remove(&node);
         let Some(gone) = self.withdraw(registry, (node, token)) else { return };
         let keys = gone.keys.into_iter().map(|key| (gone.database, key));
         self.soon.extend(keys.filter(|key| self.keys.contains_key(key)));
@@ -133,6 +134,11 @@ impl Waiters {
             Some(registration) => registration.age,
             None => self.arrivals.restored(requester).unwrap_or(Arrival::LAST),
         }
+    }
+
+    /// Returns whether a requester is waiting for keys of this node.
+    pub fn is_registered(&self, requester: Requester) -> bool {
+        self.queues.lock().requesters.contains_key(&(requester.node, requester.token))
     }
 
     /// Registers a requester that found no data for each of its keys. A requester that is already registered keeps its
@@ -168,14 +174,22 @@ impl Waiters {
         registration.seen_at = now;
         registration.is_late = false;
         registration.is_early = is_early;
+        queues.silent.remove(&requester.node);
+
+        // A requester that has found nothing has had its turns.
+        for key in registration.keys.iter().filter(|_| !is_early) {
+            let key = (database, key.clone());
+            if let Some(queue) = queues.keys.get_mut(&key) {
+                queue.turns.end(registration.age);
+            }
+        }
 
         let mut put = Ok(());
-        for key in &waits_for.keys {
+        for (index, key) in waits_for.keys.iter().enumerate() {
             if put.is_err() || registration.keys.contains(key) {
                 continue;
             }
-            let who = WaiterRef::Remote(requester.node, requester.token);
-            let place = QueuePlace { waiter: who, kind: waits_for.kind, when_gone: waits_for.when_gone };
+            let place = QueuePlace::new(WaiterRef::Remote(requester.node, requester.token), waits_for, index);
             put = queues.put(self, (database, key), registration.age, place);
             if put.is_ok() {
                 registration.keys.insert(key.clone());
@@ -218,13 +232,13 @@ impl Waiters {
         self.queues.lock().gone.retain(|node, _| next.process_of(*node).is_some());
     }
 
-    /// Returns the keys to check in this background step: the scheduled ones, and the next few of the periodic scan.
+    /// Returns the keys to check in this background step: the next few of the periodic scan.
     /// Stale registrations are removed at the end of each pass.
     fn due(&self, me: NodeId, now: Duration) -> Vec<WaitedKey> {
         let mut queues = self.queues.lock();
-        let mut due = std::mem::take(&mut queues.soon);
+        queues.expire_holds(now);
         if now < queues.walk.not_before {
-            return due;
+            return Vec::new();
         }
         let from = queues.walk.behind.take().map_or(Bound::Unbounded, Bound::Excluded);
         let walked = queues.keys.range((from, Bound::Unbounded)).take(WALK_KEYS).map(|(key, _)| key.clone());
@@ -238,8 +252,7 @@ impl Waiters {
                 false => now.saturating_sub(registration.seen_at) >= FORGET_AFTER,
             });
         }
-        due.extend(walked);
-        due
+        walked
     }
 }
 
@@ -259,7 +272,7 @@ impl BlockedClients for Waiters {
     fn has_turn(&self, token: u64, at: NodeId) {
         let mut queues = self.queues.lock();
         match queues.own.get(&token) {
-            Some(waiter) => waiter.retry(),
+            Some(waiter) => waiter.signal(at),
             None => queues.is_gone(at, token),
         }
     }
@@ -295,6 +308,8 @@ impl BlockedClients for Waiters {
 
     fn receive_listing(&self, node: NodeId, incarnation: Incarnation, tokens: &[u8], now: Duration) -> Vec<u8> {
         let mut queues = self.queues.lock();
+        queues.silent.remove(&node);
+
         let mut missing = Vec::new();
         for token in tokens_of(tokens) {
             match queues.requesters.get_mut(&(node, token)).filter(|known| known.incarnation == incarnation) {
@@ -331,10 +346,11 @@ impl Node {
     /// in time.
     #[cold]
     pub(crate) fn maintain_waiters(&self, worker: usize) {
+        self.serve_scheduled(worker);
+
         let due = self.blocking.due(self.config.id, self.now());
         if !due.is_empty() {
-            let view = self.view_of_worker(worker);
-            self.serve_waiters(&view, worker, due);
+            self.serve_waiters(&self.view_of_worker(worker), worker, due, Occasion::Scan);
         }
     }
 }

@@ -11,7 +11,8 @@ use crate::node::Node;
 use crate::{route, transaction};
 use dcache_commands as command;
 use dcache_commands::Command;
-use dcache_engine::Kind;
+use dcache_engine::{Kind, ValueRef};
+use dcache_keyspace::StreamWant;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
@@ -27,7 +28,43 @@ use std::time::Duration;
 /// A database number and a key.
 pub(crate) type WaitedKey = (u16, Box<[u8]>);
 
+/// The reason for checking the waiters of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    /// A request has written the key. It is held for the remote waiters that this wakes.
+    Write,
+    /// The waiter at this position has registered. Older ones are skipped.
+    Arrival(Arrival),
+    /// The periodic scan, which also looks at the waiters that have a turn already.
+    Scan,
+}
+
+/// The treatment that a waiter gets.
+enum Claimant {
+    /// Nothing is left for this waiter or for later ones.
+    Exhausted,
+    /// The key has nothing for this waiter now.
+    Unready,
+    Ready {
+        /// Whether older waiters have yet to take their elements.
+        is_behind: bool,
+    },
+}
+
 impl Waiters {
+    /// Returns whether a client of another node, or one with keys there, waits for `key`.
+    pub fn has_remote_waiter(&self, database: u16, key: &[u8]) -> bool {
+        let is_remote = |place: &QueuePlace| matches!(place.waiter, WaiterRef::Remote(..));
+
+        self.may_wait_for(slot_of(key))
+            && self
+                .queues
+                .lock()
+                .keys
+                .get(&(database, key.into()))
+                .is_some_and(|queue| queue.places.values().any(is_remote))
+    }
+
     /// Appends to `ready` the keys with waiters that a command may have changed, for [`Node::wake_blocked`].
     #[inline(always)]
     pub fn queue_wakeups(&self, command: &'static Command, args: Args<'_>, ready: &mut Vec<WaitedKey>) {
@@ -97,27 +134,31 @@ impl Node {
     #[inline]
     pub(crate) fn wake_blocked(&self, view: &View, worker: usize, ready: &mut Vec<WaitedKey>) {
         if !ready.is_empty() {
-            self.serve_waiters(view, worker, std::mem::take(ready));
+            self.serve_waiters(view, worker, std::mem::take(ready), Occasion::Write);
+        }
+    }
+
+    /// Serves the waiters on the keys whose check was put off, or whose turn an older waiter has passed on.
+    pub(crate) fn serve_scheduled(&self, worker: usize) {
+        if self.blocking.has_waiters() {
+            let keys = std::mem::take(&mut self.blocking.queues.lock().soon);
+            self.serve_waiters(&self.view(), worker, keys, Occasion::Write);
         }
     }
 
     /// Serves the waiters on the keys in `ready`.
-    pub(crate) fn serve_waiters(&self, view: &View, worker: usize, ready: Vec<WaitedKey>) {
-        self.serve_waiters_from(view, worker, ready, Arrival::FIRST);
-    }
-
-    /// Serves the waiters on the keys in `ready`, skipping those that are older than `from`.
-    pub(crate) fn serve_waiters_from(&self, view: &View, worker: usize, ready: Vec<WaitedKey>, from: Arrival) {
+    pub(crate) fn serve_waiters(&self, view: &View, worker: usize, ready: Vec<WaitedKey>, occasion: Occasion) {
         if ready.is_empty() {
             return;
         }
         let _serving = self.blocking.serving.lock();
+        let _passes = self.locks.pass_turns(worker);
         let mut changed = VecDeque::new();
         for key in &ready {
-            self.serve_key(view, worker, key, from, &mut changed);
+            self.serve_key(view, worker, key, occasion, &mut changed);
         }
         while let Some(key) = changed.pop_front() {
-            self.serve_key(view, worker, &key, Arrival::FIRST, &mut changed);
+            self.serve_key(view, worker, &key, Occasion::Write, &mut changed);
         }
     }
 
@@ -136,7 +177,10 @@ impl Node {
         let mut ahead = self.blocking.ahead(database, command::keys_of(command, args), age, self.now());
         // Keep missing keys too, because they may receive an element at any moment.
         ahead.retain(|(key, kinds)| self.inspect_key(key).is_none_or(|(kind, _)| kinds.contains(&kind)));
-        ahead.into_iter().map(|((_, key), _)| key).collect()
+
+        let mut keys: Vec<_> = ahead.into_iter().map(|((_, key), _)| key).collect();
+        keys.sort_unstable();
+        keys
     }
 
     /// Returns whether one of the keys from [`Node::promised`] has an element.
@@ -144,23 +188,29 @@ impl Node {
         promised.iter().any(|key| self.inspect_key(&(database, key.clone())).is_some())
     }
 
-    fn serve_key(&self, view: &View, worker: usize, key: &WaitedKey, from: Arrival, ready: &mut VecDeque<WaitedKey>) {
-        let slot = view.slot_in(key.0, &key.1);
-        let is_mine = view.is_mine(slot);
+    fn serve_key(
+        &self,
+        view: &View,
+        worker: usize,
+        key: &WaitedKey,
+        occasion: Occasion,
+        ready: &mut VecDeque<WaitedKey>,
+    ) {
+        let is_mine = view.is_mine(view.slot_in(key.0, &key.1));
         let Some(_key_guard) = self.enter_keys(view, worker, key.0, &[&key.1]) else {
             // Another request holds the key, so check it again later.
             return self.blocking.schedule_check(key.clone());
         };
+
         // Waiters that arrive from now on check the key themselves.
         let end = self.blocking.arrivals.end();
-        let mut start = Bound::Included(from);
-        // The number of elements that are reserved for earlier waiters.
-        let mut kept = 0;
+        let mut start = Bound::Included(if let Occasion::Arrival(age) = occasion { age } else { Arrival::FIRST });
+        let mut turns = 0;
+        let mut needs_hold = false;
 
-        while let Some((age, place, is_gone_of_use)) = self.blocking.next_place(key, start) {
-            if age >= end {
-                return;
-            }
+        while let Some((age, place, is_gone_of_use)) =
+            self.blocking.next_place(key, start).filter(|(age, ..)| *age < end)
+        {
             start = Bound::Excluded(age);
             if !is_mine {
                 if let WaiterRef::Own(waiter) = &place.waiter {
@@ -168,41 +218,106 @@ impl Node {
                 }
                 continue;
             }
-            let found = self.inspect_key(key);
-            match found {
-                None if !is_gone_of_use => return,
-                Some((_, count)) if kept >= count => return,
-                _ => {}
-            }
-            let is_for_it = found.is_some_and(|(kind, _)| kind == place.kind);
-            if !is_for_it && !place.when_gone {
+
+            let has_turn = match self.claimant(key, (age, &place), turns, is_gone_of_use) {
+                Claimant::Exhausted => {
+                    self.blocking.end_turns_from(key, age);
+                    break;
+                }
+                Claimant::Unready => false,
+                Claimant::Ready { is_behind } => self.serve_or_notify(view, worker, &place, is_behind, ready),
+            };
+            if !has_turn {
+                self.blocking.end_turn(key, age);
                 continue;
             }
-            let is_behind = place.takes_turns() && kept > 0;
-            match &place.waiter {
-                // The first elements are reserved for notified requesters. This waiter is checked again after they have
-                // claimed them.
-                WaiterRef::Own(_) if is_behind => kept += 1,
-                WaiterRef::Own(waiter) if waiter.claim() => self.serve_one(view, worker, waiter, ready),
-                WaiterRef::Own(_) => {}
-                WaiterRef::Remote(node, token) => kept += usize::from(self.notify_requester(*node, *token, is_behind)),
+
+            needs_hold |= self.blocking.give_turn(key, age);
+            turns += 1;
+
+            // Only the first turn can have changed. Walking the others for each waiter would take quadratic time.
+            if turns == 1
+                && occasion != Occasion::Scan
+                && let Some((count, last)) = self.blocking.last_turn(key)
+            {
+                turns = count;
+                start = Bound::Excluded(last);
+            }
+        }
+
+        if needs_hold && occasion == Occasion::Write {
+            self.hold_key(view, worker, key, end);
+        }
+        self.blocking.release_hold(key);
+    }
+
+    /// Decides whether a key has data for a waiter, given that `turns` older ones are about to come.
+    fn claimant(
+        &self,
+        key: &WaitedKey,
+        (age, place): (Arrival, &QueuePlace),
+        turns: usize,
+        is_gone_of_use: bool,
+    ) -> Claimant {
+        if let Some(want) = &place.want {
+            let is_taken =
+                matches!(want, StreamWant::Undelivered(group) if self.blocking.is_turn_of_other(key, group, age));
+            let is_met = || self.peek_value(key, |value| want.is_met(value.and_then(ValueRef::as_stream)));
+
+            return if !is_taken && is_met() { Claimant::Ready { is_behind: false } } else { Claimant::Unready };
+        }
+
+        match self.inspect_key(key) {
+            None if is_gone_of_use => Claimant::Unready,
+            None => Claimant::Exhausted,
+            Some((kind, _)) if kind != place.kind => Claimant::Unready,
+            Some((_, count)) if turns >= count => Claimant::Exhausted,
+            Some(_) => Claimant::Ready { is_behind: turns > 0 },
+        }
+    }
+
+    /// Serves a local waiter or notifies a remote one. Returns whether the waiter has yet to take its data.
+    fn serve_or_notify(
+        &self,
+        view: &View,
+        worker: usize,
+        place: &QueuePlace,
+        is_behind: bool,
+        ready: &mut VecDeque<WaitedKey>,
+    ) -> bool {
+        match &place.waiter {
+            WaiterRef::Remote(node, token) => self.notify_requester(*node, *token, is_behind),
+            // The first elements are reserved for notified requesters.
+            WaiterRef::Own(_) if is_behind => true,
+            WaiterRef::Own(waiter) => {
+                if waiter.claim() {
+                    self.serve_one(view, worker, waiter, ready);
+                }
+                false
             }
         }
     }
 
     /// Returns the type of a key's value and the number of waiters that it can serve, or `None` if the key does not
     /// exist.
-    pub(crate) fn inspect_key(&self, (database, key): &WaitedKey) -> Option<(Kind, usize)> {
+    pub(crate) fn inspect_key(&self, key: &WaitedKey) -> Option<(Kind, usize)> {
+        self.peek_value(key, |value| {
+            let value = value?;
+            let items = value.as_list().map(|list| list.len());
+            let count = items.or_else(|| value.as_sorted_set().map(|set| set.len()));
+
+            Some((value.kind(), count.unwrap_or(usize::MAX)))
+        })
+    }
+
+    fn peek_value<T>(&self, (database, key): &WaitedKey, inspect: impl FnOnce(Option<ValueRef<'_>>) -> T) -> T {
         let now_ms = self.unix_ms();
         let mut guard = self.engine().lock(self.view().slot_in(*database, key).number());
         if guard.is_expiry_deferred(*database, key, now_ms) {
-            return None;
+            return inspect(None);
         }
 
-        let value = guard.peek(*database, key, now_ms)?.value();
-        let items = value.as_list().map(|list| list.len());
-        let count = items.or_else(|| value.as_sorted_set().map(|set| set.len()));
-        Some((value.kind(), count.unwrap_or(usize::MAX)))
+        inspect(guard.peek(*database, key, now_ms).map(|entry| entry.value()))
     }
 
     /// Runs a waiter's request and delivers the reply. The caller must have claimed the waiter.

@@ -87,9 +87,11 @@ fn way_of<'a>(cx: &RoundContext<'a>, header: DataHeader, is_own: bool, args: Arg
 
     let command = match args.get(0).and_then(PeerCommand::of) {
         Some(PeerCommand::Exec) => return way_of_transaction(cx, database, is_own, args),
-        Some(PeerCommand::Block) => {
-            let Ok((requester, command, args)) = blocking::parts_of(args) else { return Way::Now };
+        Some(PeerCommand::Block | PeerCommand::Poll) => {
+            let Ok(call) = blocking::BlockingCall::parse(args) else { return Way::Now };
+            let blocking::BlockingCall { requester, command, args, .. } = call;
             if !blocking::moves_in_round(node, view, command, args, database) {
+                let _passes = call.pass_turns(node, thread);
                 return admit(command, args);
             }
             return blocking::move_job(node, view, header, requester, command, args).map_or(Way::Now, Way::Move);

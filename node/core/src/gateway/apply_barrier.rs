@@ -10,64 +10,32 @@
 //!
 //! A node that does not recognize the command is not waited for.
 
-use super::{CompletedReply, ForwardError, PendingReply, ReplyPlan};
+use super::coroutine::{Backoff, Peers};
 use crate::node::Node;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
-use dcache_replication::reply_buffer::ReplyBuffer;
 use std::time::Duration;
 
-/// Initial polling delay. It doubles up to `AGAIN_AFTER_MAX`.
-const AGAIN_AFTER: Duration = Duration::from_millis(1);
-const AGAIN_AFTER_MAX: Duration = Duration::from_millis(50);
+/// Waits until the other nodes have applied what this one has, or until the time for that has passed.
+pub(super) async fn await_applied(peers: &Peers) {
+    let until = peers.node.now() + peers.node.failure_timeout().apply();
+    let mut backoff = Backoff { next: Duration::from_millis(1), max: Duration::from_millis(50) };
 
-/// A reply that is held until the other nodes have applied the change.
-#[derive(Debug)]
-pub(super) struct Spread {
-    reply: Vec<u8>,
-    until: Duration,
-    again_after: Duration,
-}
+    loop {
+        let view = peers.view();
+        let epoch = view.epoch().0.to_string();
+        let others = view.nodes().iter().filter(|node| node.is_up && node.id != view.me);
+        let queries =
+            others.map(|node| peers.origin().sub_request(node.id, &[PeerCommand::Acts.word(), epoch.as_bytes()]));
 
-impl CompletedReply<'_> {
-    /// Starts polling the other nodes, once this node has applied the change. Returns `None` if no other node is up.
-    pub(super) fn spread(&self, reply: Vec<u8>) -> Option<PendingReply> {
-        let until = self.node.now() + self.node.failure_timeout().apply();
-        self.query_all(Spread { reply, until, again_after: AGAIN_AFTER }, Duration::ZERO)
-    }
-
-    fn query_all(&self, spread: Spread, delay: Duration) -> Option<PendingReply> {
-        let epoch = self.view.epoch().0.to_string();
-        let others = self.view.nodes().iter().filter(|node| node.is_up && node.id != self.view.me);
-        let origin = self.retried();
-        let sub_requests: Vec<_> =
-            others.map(|node| origin.sub_request(node.id, &[PeerCommand::Acts.word(), epoch.as_bytes()])).collect();
-        let plan = ReplyPlan::ApplyBarrier(spread);
-        (!sub_requests.is_empty()).then(|| PendingReply {
-            sub_requests,
-            barrier: true,
-            delay,
-            ..PendingReply::new(origin, plan)
-        })
-    }
-
-    pub(super) fn settle_spread(
-        &self,
-        mut spread: Spread,
-        replies: &[Result<Vec<u8>, ForwardError>],
-        out: &mut ReplyBuffer,
-    ) -> Option<PendingReply> {
-        out.commit_waits.clear();
-        let is_late = replies.iter().flatten().any(|reply| reply.starts_with(b":0"));
-        if is_late && self.node.now() < spread.until {
-            let delay = spread.again_after;
-            spread.again_after = (delay * 2).min(AGAIN_AFTER_MAX);
-            return self.query_all(spread, delay);
+        let responses = peers.ask(queries.collect()).await;
+        let is_applied = responses.iter().flatten().all(|reply| !reply.starts_with(b":0"));
+        if is_applied || peers.node.now() >= until {
+            return;
         }
-        out.extend_from_slice(&spread.reply);
-        None
+        peers.sleep(backoff.next()).await;
     }
 }
 

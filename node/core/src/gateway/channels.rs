@@ -89,8 +89,7 @@ impl PendingReply {
         };
         let place = match &self.plan {
             ReplyPlan::Broadcast(_) => return self,
-            // A later script could publish from another node.
-            ReplyPlan::Receipt(_) => OrderedTarget::Subscribers,
+            ReplyPlan::Coroutine(coroutine) => coroutine.peers.traits.target.unwrap_or(OrderedTarget::Several),
             ReplyPlan::Invalidate(_) => OrderedTarget::AllNodes,
             ReplyPlan::Script(running) => match running.job.slots[..] {
                 [slot] => OrderedTarget::Slot(slot),
@@ -105,7 +104,7 @@ impl PendingReply {
             order.as_ref().map(|order| order.begin(place, self.origin.command.is_read(), self.origin.only_key));
         let behind = underway.as_ref().and_then(|underway| underway.behind);
         let is_follower = match &self.plan {
-            ReplyPlan::Whole | ReplyPlan::Blocking(_) => {
+            ReplyPlan::Whole | ReplyPlan::Coroutine(_) => {
                 only_node != OrderedTarget::Several && behind == Some(only_node)
             }
             ReplyPlan::InOrder(_) => behind.is_some(),

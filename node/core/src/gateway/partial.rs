@@ -3,7 +3,7 @@
 //! Most errors promise that the request was not applied. That is untrue once one node has run its part of such a write,
 //! so any later error gets a suffix, whether it comes from this node or from another.
 
-use super::{ForwardError, Origin, PendingReply, ReplyPlan};
+use super::{Origin, PendingReply, ReplyPlan};
 use dcache_replication::reply_buffer::ReplyBuffer;
 
 const SUFFIX: &[u8] = b"; the command may have run on other nodes\r\n";
@@ -12,25 +12,21 @@ const SUFFIX: &[u8] = b"; the command may have run on other nodes\r\n";
 const REPORTED: &[u8] = b" other nodes";
 
 impl PendingReply {
-    /// Records whether a part of this write may have run, given the `replies` to the current attempt.
-    pub(super) fn note_partial_run(&mut self, replies: &[Result<Vec<u8>, ForwardError>]) {
+    /// Records whether a part of this write may have run.
+    pub(super) fn note_partial_run(&mut self) {
         debug_assert!(self.origin.command.is_write(), "a read has no effect to report");
 
-        self.origin.is_partial |= self.plan.may_have_run_in_part(replies);
+        self.origin.is_partial |= self.plan.may_have_run_in_part();
     }
 }
 
 impl ReplyPlan {
-    fn may_have_run_in_part(&self, replies: &[Result<Vec<u8>, ForwardError>]) -> bool {
+    fn may_have_run_in_part(&self) -> bool {
         match self {
             // A retry can run one fragment and then fail on the next, so the replies do not decide this.
             ReplyPlan::Split { fragments, .. } => fragments.len() > 1,
             ReplyPlan::InOrder(responses) => responses.is_split(),
-            ReplyPlan::Everywhere(all) => {
-                let mut responses = all.here.iter().chain(replies.iter().flatten());
-                responses.any(|reply| !reply.starts_with(b"-") || reply.starts_with(b"-TIMEOUT "))
-            }
-            ReplyPlan::Invalidate(rounds) => rounds.deletion().is_some_and(|plan| plan.may_have_run_in_part(replies)),
+            ReplyPlan::Invalidate(rounds) => rounds.deletion().is_some_and(ReplyPlan::may_have_run_in_part),
             _ => false,
         }
     }

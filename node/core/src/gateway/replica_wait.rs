@@ -17,7 +17,8 @@
 //! reply    for each partition: term, seq, replicas
 //! ```
 
-use super::{ForwardError, Origin, PendingReply, ReplyPlan};
+use super::coroutine::{Backoff, Coroutine, Peers, Response, Traits};
+use super::{Origin, PendingReply};
 use crate::handlers::saves::{AofWait, parse_waitaof};
 use crate::node::Node;
 use dcache_keyspace::number;
@@ -40,45 +41,37 @@ use std::time::Duration;
 /// Maximum wait, which also applies if the timeout is 0.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
-/// Initial polling delay. It doubles up to `AGAIN_AFTER_MAX`.
-const AGAIN_AFTER: Duration = Duration::from_millis(2);
-const AGAIN_AFTER_MAX: Duration = Duration::from_millis(50);
+/// The first and the longest polling delay.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 
-/// State of a `WAIT`: the log position awaited in each partition, and its acknowledgement count at the last poll.
-#[derive(Clone, Debug)]
-pub(super) struct AwaitedReplicas {
+/// The writes that a `WAIT` or a `WAITAOF` waits for.
+struct AwaitedWrites {
+    /// The number of replicas that must have them.
     least: u64,
     until: Duration,
-    again_after: Duration,
+    /// The log position awaited in each partition, and its number of replicas at the last poll.
     partitions: BTreeMap<PartitionId, Reached>,
     /// The cluster's partition count, to which the numbers refer.
     count: u16,
     /// The session's record of its writes.
     writes: Arc<Mutex<UnconfirmedWrites>>,
-    /// The partitions covered by each sub-request.
-    queried: Vec<Vec<PartitionId>>,
     /// Whether the command is `WAITAOF`.
     needs_sync: bool,
-    syncing: Option<Syncing>,
 }
 
-/// The state of a `WAITAOF` while the nodes are syncing their logs.
-#[derive(Clone, Copy, Debug)]
-struct Syncing {
-    /// The number of replicas that had the writes before.
-    replicas: u64,
-    /// The end of this node's log at that time.
-    offset: u64,
-}
+/// The outcome of a wait for writes that may have been lost in a failover.
+struct MayBeLost;
 
-/// Plans `WAIT numreplicas timeout`.
+/// Runs `WAIT numreplicas timeout`. Returns `None` if the reply is already in `out`.
 pub(crate) fn wait(
     node: &Node,
     view: &View,
     origin: Origin,
     written: &mut WrittenPartitions,
     args: Args<'_>,
-) -> Result<PendingReply, WireError> {
+    out: &mut Vec<u8>,
+) -> Result<Option<PendingReply>, WireError> {
     let arg = |index: usize| number::parse_integer(args.get(index).unwrap_or_default());
     let least = arg(1).ok_or(WireError::NotInteger)?;
     let timeout = match arg(2) {
@@ -88,215 +81,185 @@ pub(crate) fn wait(
         Some(timeout) => Duration::from_millis(timeout.unsigned_abs()).min(WAIT_MAX),
     };
 
-    let awaited = AwaitedReplicas::new(view, written, u64::try_from(least).unwrap_or(0), node.now() + timeout);
-    Ok(awaited.into_pending_reply(view, origin, Duration::ZERO))
+    let awaited = AwaitedWrites::new(view, written, u64::try_from(least).unwrap_or(0), node.now() + timeout);
+    awaited.start(node, origin, out)
 }
 
-/// Plans `WAITAOF numlocal numreplicas timeout` in a cluster that has a write log.
+/// Like [`wait`], for `WAITAOF numlocal numreplicas timeout` in a cluster that has a write log.
 pub(crate) fn wait_for_logs(
     node: &Node,
     view: &View,
     origin: Origin,
     written: &mut WrittenPartitions,
     args: Args<'_>,
-) -> Result<PendingReply, WireError> {
+    out: &mut Vec<u8>,
+) -> Result<Option<PendingReply>, WireError> {
     let AofWait { is_local, replicas, timeout } = parse_waitaof(args)?;
     written.unlogged.check(view, origin.client(node).as_deref())?;
 
     let timeout = if is_local || replicas > 0 { timeout.unwrap_or(WAIT_MAX).min(WAIT_MAX) } else { Duration::ZERO };
-    let until = node.now() + timeout;
-
-    let awaited = AwaitedReplicas { needs_sync: true, ..AwaitedReplicas::new(view, written, replicas, until) };
-    Ok(awaited.into_pending_reply(view, origin, Duration::ZERO))
+    let awaited =
+        AwaitedWrites { needs_sync: true, ..AwaitedWrites::new(view, written, replicas, node.now() + timeout) };
+    awaited.start(node, origin, out)
 }
 
 fn unpolled(writes: &UnconfirmedWrites) -> BTreeMap<PartitionId, Reached> {
     writes.iter().map(|number| (number, Reached::default())).collect()
 }
 
-impl AwaitedReplicas {
-    fn new(view: &View, written: &mut WrittenPartitions, least: u64, until: Duration) -> AwaitedReplicas {
+impl AwaitedWrites {
+    fn new(view: &View, written: &mut WrittenPartitions, least: u64, until: Duration) -> AwaitedWrites {
         let writes = written.for_wait(view);
-        let is_lost = writes.lock().may_be_lost(view);
-        let partitions: BTreeMap<_, _> = match is_lost {
-            true => BTreeMap::new(),
-            false => unpolled(&writes.lock()),
+        let partitions = unpolled(&writes.lock());
+
+        AwaitedWrites { least, until, partitions, count: view.metadata.partitions, writes, needs_sync: false }
+    }
+
+    fn start(self, node: &Node, origin: Origin, out: &mut Vec<u8>) -> Result<Option<PendingReply>, WireError> {
+        let traits = Traits { waits_for_replicas: true, ..Traits::default() };
+
+        Coroutine::reply(node, origin, traits, out, async |peers| self.reply(peers).await)
+    }
+
+    async fn reply(mut self, peers: &Peers) -> Result<Vec<u8>, WireError> {
+        let origin = peers.origin();
+        let outcome = match self.needs_sync {
+            true => self.await_logs(peers).await?,
+            false => self.await_replicas(peers).await.map(Some),
         };
-
-        AwaitedReplicas {
-            least,
-            until,
-            again_after: AGAIN_AFTER,
-            partitions,
-            count: view.metadata.partitions,
-            writes,
-            queried: Vec::new(),
-            needs_sync: false,
-            syncing: None,
-        }
-    }
-
-    /// Builds a pending reply that polls the primaries of the remote partitions.
-    fn into_pending_reply(mut self, view: &View, origin: Origin, delay: Duration) -> PendingReply {
-        let mut by_owner: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
-        for number in self.partitions.keys() {
-            if let Owner::Other(owner) = view.owner(number.slots(view.metadata.partitions).first) {
-                by_owner.entry(owner.id).or_default().push(*number);
-            }
-        }
-        let mut sub_requests = Vec::new();
-        self.queried.clear();
-        for (owner, numbers) in by_owner {
-            let args = numbers.iter().flat_map(|number| {
-                let Reached { term, seq, .. } = self.partitions[number];
-                [u64::from(number.0), term, seq].map(|number| number.to_string().into_bytes())
-            });
-            let args: Vec<Vec<u8>> = std::iter::once(PeerCommand::ReplicaAcks.word().to_vec()).chain(args).collect();
-            sub_requests.push(origin.sub_request(owner, &args.iter().map(Vec::as_slice).collect::<Vec<_>>()));
-            self.queried.push(numbers);
-        }
-        PendingReply {
-            sub_requests,
-            barrier: true,
-            delay,
-            ..PendingReply::new(origin, ReplyPlan::WaitForReplicas(self))
-        }
-    }
-
-    /// Writes the reply, or returns the pending reply for the next poll.
-    pub(super) fn settle(
-        mut self,
-        node: &Node,
-        view: &View,
-        origin: Origin,
-        replies: Vec<Result<Vec<u8>, ForwardError>>,
-        out: &mut Vec<u8>,
-    ) -> Option<PendingReply> {
-        if self.can_never_confirm(view) {
-            self.write_reply(&origin, None, out);
-            if let Some(client) = origin.client(node) {
-                client.end();
-            }
-            return None;
+        if let (Err(MayBeLost), Some(client)) = (&outcome, origin.client(&peers.node)) {
+            client.end();
         }
 
-        if let Some(syncing) = self.syncing.take() {
-            if let Err(error) = check_script_writes(node, view, origin.context.writer, &replies) {
-                Reply::new(out, origin.context.version).error(&error);
-                return None;
-            }
-
-            let are_others_synced = replies.iter().all(|reply| reply.as_deref() == Ok(b"+OK\r\n"));
-            let is_synced = are_others_synced
-                && node.replication().write_log.has_synced(syncing.offset)
-                && !node.replicator().is_replacing_replicas();
-            if is_synced {
-                self.writes.lock().confirm_scripts();
-                if let Some(client) = origin.client(node) {
-                    client.unsynced.confirm();
-                }
-            }
-            if is_synced || node.now() >= self.until {
-                self.write_reply(&origin, is_synced.then_some(syncing.replicas), out);
-                return None;
-            }
-
-            // A node that has not replied may have lost its replicas, so they are counted again.
-            return Some(match are_others_synced {
-                true => self.into_sync(origin, syncing, Vec::new(), AGAIN_AFTER),
-                false => self.into_pending_reply(view, origin, AGAIN_AFTER_MAX),
-            });
-        }
-
-        // After a split, the replies are for partitions that no longer exist.
-        if std::mem::replace(&mut self.count, view.metadata.partitions) != view.metadata.partitions {
-            self.partitions = unpolled(&self.writes.lock());
-            self.queried.clear();
-        }
-
-        self.collect_counts(node, view, replies);
-        self.validate_counts(view);
-
-        let least = match self.partitions.is_empty() {
-            // The client has no unconfirmed writes, so every in-sync replica counts.
-            true => view.metadata.table.iter().map(|config| config.in_sync.len().saturating_sub(1) as u64).min(),
-            false => self.partitions.values().map(|reached| reached.replicas).min(),
-        };
-        let least = least.unwrap_or(0);
-        let now = node.now();
-        let is_over = least >= self.least || now >= self.until;
-        if is_over && self.needs_sync {
-            return Some(self.begin_sync(node, view, origin, least));
-        }
-        if is_over {
-            self.write_reply(&origin, Some(least), out);
-            return None;
-        }
-
-        let delay = self.again_after.min(self.until - now);
-        self.again_after = (self.again_after * 2).min(AGAIN_AFTER_MAX);
-        Some(self.into_pending_reply(view, origin, delay))
-    }
-
-    fn can_never_confirm(&self, view: &View) -> bool {
-        let mut writes = self.writes.lock();
-        writes.may_be_lost(view) || (self.needs_sync && writes.may_lack_script_records(view))
-    }
-
-    /// Builds a pending reply that has every node sync its write log.
-    fn begin_sync(self, node: &Node, view: &View, origin: Origin, replicas: u64) -> PendingReply {
-        let log = &node.replication().write_log;
-        let offset = log.end();
-        log.request_sync(offset);
-
-        let others = view.nodes().iter().filter(|other| other.id != view.me && (other.is_up || other.is_waited_for));
-        // A node with an older view might not log the client's keys yet.
-        let request = [PeerCommand::SyncLog.word()];
-        let sub_requests = others.map(|other| origin.slot_sub_request(view, other.id, &request)).collect();
-        self.into_sync(origin, Syncing { replicas, offset }, sub_requests, Duration::ZERO)
-    }
-
-    fn into_sync(
-        mut self,
-        origin: Origin,
-        syncing: Syncing,
-        sub_requests: Vec<SubRequest>,
-        delay: Duration,
-    ) -> PendingReply {
-        self.syncing = Some(syncing);
-        PendingReply {
-            sub_requests,
-            barrier: true,
-            delay,
-            ..PendingReply::new(origin, ReplyPlan::WaitForReplicas(self))
-        }
-    }
-
-    /// Writes the reply. `replicas` is `None` if not even the primaries are known to have the writes.
-    fn write_reply(&self, origin: &Origin, replicas: Option<u64>, out: &mut Vec<u8>) {
-        let mut reply = Reply::new(out, origin.context.version);
+        let replicas = outcome.unwrap_or(None);
+        let mut out = Vec::new();
+        let mut reply = Reply::new(&mut out, origin.context.version);
         if self.needs_sync {
             reply.array(2);
             reply.integer(i64::from(replicas.is_some()));
         }
         reply.integer(i64::try_from(replicas.unwrap_or(0)).unwrap_or(i64::MAX));
+        Ok(out)
     }
 
-    /// Stores the results of a poll. A partition whose primary has not replied counts no replica.
-    fn collect_counts(&mut self, node: &Node, view: &View, replies: Vec<Result<Vec<u8>, ForwardError>>) {
+    /// Polls until enough replicas have the writes or the time is up, and returns their number.
+    async fn await_replicas(&mut self, peers: &Peers) -> Result<u64, MayBeLost> {
+        let mut backoff = Backoff { next: POLL_INTERVAL, max: POLL_INTERVAL_MAX };
+
+        loop {
+            let replicas = self.count_replicas(peers).await?;
+            let remaining = self.until.saturating_sub(peers.node.now());
+            if replicas >= self.least || remaining.is_zero() {
+                return Ok(replicas);
+            }
+            peers.sleep(backoff.next().min(remaining)).await;
+        }
+    }
+
+    /// Waits for the replicas, and then until every node has synced its log. Returns the number of replicas, or `None`
+    /// if not even the primaries are known to have the writes on disk.
+    async fn await_logs(&mut self, peers: &Peers) -> Result<Result<Option<u64>, MayBeLost>, WireError> {
+        let node = &*peers.node;
+        let log = &node.replication().write_log;
+
+        loop {
+            let Ok(replicas) = self.await_replicas(peers).await else { return Ok(Err(MayBeLost)) };
+            let offset = log.end();
+            log.request_sync(offset);
+
+            // A node with an older view might not log the client's keys yet.
+            let (view, origin) = (peers.view(), peers.origin());
+            let others =
+                view.nodes().iter().filter(|other| other.id != view.me && (other.is_up || other.is_waited_for));
+            let requests = others.map(|other| origin.slot_sub_request(&view, other.id, &[PeerCommand::SyncLog.word()]));
+            let responses = peers.ask(requests.collect()).await;
+
+            let are_others_synced = responses.iter().all(|response| response.as_deref() == Ok(b"+OK\r\n"));
+            let is_synced = || log.has_synced(offset) && !node.replicator().is_replacing_replicas();
+            while are_others_synced && !is_synced() && node.now() < self.until && self.check(&node.view()).is_ok() {
+                peers.sleep(POLL_INTERVAL).await;
+            }
+
+            let view = peers.view();
+            if let Err(lost) = self.check(&view) {
+                return Ok(Err(lost));
+            }
+            check_script_writes(node, &view, origin.context.writer, &responses)?;
+
+            if are_others_synced && is_synced() {
+                self.writes.lock().confirm_scripts();
+                origin.client(node).inspect(|client| client.unsynced.confirm());
+                return Ok(Ok(Some(replicas)));
+            }
+            if node.now() >= self.until {
+                return Ok(Ok(None));
+            }
+
+            // A node that has not replied may have lost its replicas, so they are counted again.
+            peers.sleep(POLL_INTERVAL_MAX).await;
+        }
+    }
+
+    /// Fails if the writes can never be confirmed.
+    fn check(&self, view: &View) -> Result<(), MayBeLost> {
+        let mut writes = self.writes.lock();
+        let is_lost = writes.may_be_lost(view) || (self.needs_sync && writes.may_lack_script_records(view));
+
+        if is_lost { Err(MayBeLost) } else { Ok(()) }
+    }
+
+    /// Asks each primary once, and returns the number of replicas that have all the writes. A partition whose primary
+    /// has not replied counts no replica.
+    async fn count_replicas(&mut self, peers: &Peers) -> Result<u64, MayBeLost> {
+        let view = peers.view();
+        self.follow(&view)?;
+
+        let mut by_owner: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
         for (number, reached) in &mut self.partitions {
             reached.replicas = 0;
-            if view.is_mine(number.slots(view.metadata.partitions).first) {
-                *reached = reached_here(node, *number, reached.term, reached.seq);
+            match view.owner(number.slots(self.count).first) {
+                Owner::Me => *reached = reached_here(&peers.node, *number, reached.term, reached.seq),
+                Owner::Other(owner) => by_owner.entry(owner.id).or_default().push(*number),
+                Owner::Down(_) | Owner::Unassigned => {}
             }
         }
 
-        for (numbers, reply) in self.queried.iter().zip(replies) {
-            let Some(counts) = reply.ok().as_deref().and_then(numbers_of) else { continue };
+        let queries = by_owner.iter().map(|(owner, numbers)| self.query(peers.origin(), *owner, numbers));
+        let responses = peers.ask(queries.collect()).await;
+        for (numbers, response) in by_owner.values().zip(responses) {
+            let counts = response.ok().as_deref().and_then(numbers_of).unwrap_or_default();
             for (number, &[term, seq, replicas]) in numbers.iter().zip(counts.as_chunks().0) {
                 self.partitions.insert(*number, Reached { term, seq, replicas });
             }
         }
+
+        let view = peers.view();
+        self.follow(&view)?;
+        self.validate_counts(&view);
+
+        // If the client has no unconfirmed writes, every in-sync replica counts.
+        let in_sync = || view.metadata.table.iter().map(|config| config.in_sync.len().saturating_sub(1) as u64).min();
+        Ok(self.partitions.values().map(|reached| reached.replicas).min().or_else(in_sync).unwrap_or(0))
+    }
+
+    /// Starts over after a split, because the positions are of partitions that no longer exist.
+    fn follow(&mut self, view: &View) -> Result<(), MayBeLost> {
+        self.check(view)?;
+
+        if std::mem::replace(&mut self.count, view.metadata.partitions) != view.metadata.partitions {
+            self.partitions = unpolled(&self.writes.lock());
+        }
+        Ok(())
+    }
+
+    fn query(&self, origin: Origin, owner: NodeId, numbers: &[PartitionId]) -> SubRequest {
+        let mut args = vec![PeerCommand::ReplicaAcks.word().to_vec()];
+        for number in numbers {
+            let Reached { term, seq, .. } = self.partitions[number];
+            args.extend([u64::from(number.0), term, seq].map(|number| number.to_string().into_bytes()));
+        }
+
+        origin.sub_request(owner, &args.iter().map(Vec::as_slice).collect::<Vec<_>>())
     }
 
     /// Discards the counts that are not of the view's term, and confirms the writes that all replicas have.
@@ -318,12 +281,7 @@ impl AwaitedReplicas {
 }
 
 /// Fails if a script of the client has made an unlogged write on this node, or on one that has replied to a sync request.
-fn check_script_writes(
-    node: &Node,
-    view: &View,
-    writer: u64,
-    replies: &[Result<Vec<u8>, ForwardError>],
-) -> Result<(), WireError> {
+fn check_script_writes(node: &Node, view: &View, writer: u64, replies: &[Response]) -> Result<(), WireError> {
     node.scripts.undeclared_writes.check(view, writer)?;
 
     let mut errors = replies.iter().flatten().filter_map(|reply| reply.strip_prefix(b"-"));

@@ -89,7 +89,7 @@ impl CompletedReply<'_> {
             }
             // The keys no longer have one owner.
             Route::Sequential if !command.flags.has(Flags::BLOCKING) => {
-                blocking::pop_from_each_owner(self.node, self.view, origin, args, out)
+                blocking::pop_without_blocking(self.node, origin, args, out)
             }
             _ => {
                 let cx = RoundContext::new(self.node, self.view, worker);
@@ -196,10 +196,8 @@ impl CompletedReply<'_> {
         }
     }
 
-    /// Returns whether the retry window is still open.
     pub(super) fn has_time(&self) -> bool {
-        let waited = self.node.now().saturating_sub(self.origin.started);
-        !self.node.busy_nodes().has_timed_out(None, waited, self.node.failure_timeout().gateway_retry())
+        self.origin.has_time(self.node)
     }
 
     fn may_repeat(&self, sub_request: &SubRequest) -> bool {
@@ -222,10 +220,7 @@ impl CompletedReply<'_> {
     }
 
     pub(super) fn retried(&self) -> Origin {
-        // The database may have been pinned or unpinned since the last attempt.
-        let database = self.view.database(self.origin.context.database % DATABASES);
-        let context = self.origin.context.with_database(database);
-        Origin { context, epoch: self.view.epoch(), ..self.origin }
+        self.origin.planned_with(self.view)
     }
 
     pub(super) fn explain(&self, sub_request: usize, error: ForwardError) -> WireError {
@@ -256,10 +251,7 @@ impl PendingReply {
     #[cold]
     pub(super) fn note_unanswered(&mut self, replies: &[Result<Vec<u8>, ForwardError>]) {
         // The sub-requests of other plans are not the client's command, or are never resent.
-        let sends_command = matches!(
-            self.plan,
-            ReplyPlan::Whole | ReplyPlan::Split { .. } | ReplyPlan::Everywhere(_) | ReplyPlan::InOrder(_)
-        );
+        let sends_command = matches!(self.plan, ReplyPlan::Whole | ReplyPlan::Split { .. } | ReplyPlan::InOrder(_));
         let is_unanswered =
             replies.iter().any(|reply| matches!(reply, Err(ForwardError::LinkLost | ForwardError::TimedOut)));
 
@@ -268,6 +260,19 @@ impl PendingReply {
 }
 
 impl Origin {
+    /// Returns whether the retry window is still open.
+    pub(super) fn has_time(&self, node: &Node) -> bool {
+        let waited = node.now().saturating_sub(self.started);
+        !node.busy_nodes().has_timed_out(None, waited, node.failure_timeout().gateway_retry())
+    }
+
+    /// Returns the origin for another attempt, which is planned with `view`.
+    pub(super) fn planned_with(self, view: &View) -> Origin {
+        // The database may have been pinned or unpinned since the last attempt.
+        let database = view.database(self.context.database % DATABASES);
+        Origin { context: self.context.with_database(database), epoch: view.epoch(), ..self }
+    }
+
     /// Replaces the reply at `out[start..]` if it is an error which implies that the request did not run.
     #[cold]
     pub(super) fn keep_outcome_unknown(&self, out: &mut ReplyBuffer, start: usize) {

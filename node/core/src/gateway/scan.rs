@@ -7,31 +7,23 @@
 //! A node that finishes a run also reports its next slot with keys, and the page skips its runs up to there. A page
 //! thus takes at most one step per node, plus one per run with keys, even if ownership is fragmented.
 
+use super::coroutine::Peers;
+use super::everywhere::may_retry;
 use super::merge::{malformed, read_length};
-use super::{CompletedReply, ForwardError, Origin, PendingReply, RETRY_INTERVAL, ReplyPlan};
-use crate::node::Node;
+use super::{ForwardError, RETRY_INTERVAL, explain};
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::scan::{COUNT_DEFAULT, COUNT_MAX, Cursor};
 use dcache_protocol::error::WireError;
-use dcache_protocol::resp::parse::{Args, Limits, Parser};
+use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
-use dcache_protocol::resp::value::{encode_request, skip_value};
+use dcache_protocol::resp::value::skip_value;
 use dcache_protocol::{Epoch, NodeId, SLOTS, Slot};
 use dcache_state::view::{View, ViewNode};
 use std::collections::BTreeMap;
 
-/// A page that waits for the reply to one step.
-#[derive(Debug)]
-pub(super) struct PendingPage {
-    page: Page,
-    step: Step,
-}
-
 /// A page of results that is being collected.
 #[derive(Debug)]
 struct Page {
-    /// The client's request, with its original cursor.
-    request: Vec<u8>,
     /// The cursor that follows the keys found so far.
     cursor: u64,
     wanted: usize,
@@ -62,85 +54,63 @@ impl Step {
     }
 }
 
-/// Plans a `SCAN`. Returns `None` if the reply is already in `out`.
-pub(super) fn scan(
-    node: &Node,
-    view: &View,
-    origin: Origin,
-    args: Args<'_>,
-    out: &mut Vec<u8>,
-) -> Result<Option<PendingReply>, WireError> {
-    let cursor = std::str::from_utf8(args.get(1).unwrap_or_default()).ok().and_then(|text| text.parse::<u64>().ok());
-    let cursor = cursor.ok_or(WireError::InvalidCursor)?;
+/// Collects one page.
+pub(super) async fn scan(peers: &Peers, args: Args<'_>) -> Result<Vec<u8>, WireError> {
+    let mut page = Page::new(&peers.view(), args)?;
 
-    let argv: Vec<&[u8]> = args.iter().collect();
-    let mut request = Vec::new();
-    encode_request(&argv, &mut request);
+    loop {
+        let (view, origin) = (peers.view(), peers.origin());
+        let version = origin.context.version;
+        let Some(step) = page.next_run(&view) else { return Ok(page.encode(0, version)) };
 
-    let nodes = view.nodes().len().max(1);
-    let count = argv.iter().rposition(|arg| arg.eq_ignore_ascii_case(b"count"));
-    let count = count.and_then(|at| parse_integer(argv.get(at + 1)?));
-    let wanted = count.map_or(COUNT_DEFAULT, |count| usize::try_from(count).unwrap_or(1)).min(COUNT_MAX * nodes);
+        let owner = view.node(step.owner).expect("the step was planned with this view");
+        if !view.is_reachable(owner) || owner.is_waited_for {
+            return if page.found == 0 {
+                Err(unreached(&view, owner, step))
+            } else {
+                Ok(page.encode(page.cursor, version))
+            };
+        }
 
-    let page = Page {
-        request,
-        cursor,
-        wanted,
-        found: 0,
-        keys: Vec::new(),
-        steps_left: nodes + wanted,
-        empty_until: BTreeMap::new(),
-        epoch: view.epoch(),
-    };
-    page.resume(node, view, origin, out)
+        let start = step.start.to_string();
+        let mut argv: Vec<&[u8]> = args.iter().collect();
+        argv[1] = start.as_bytes();
+        let response = match step.owner == view.me {
+            true => origin.run_here(&peers.node, &view, &argv, &mut Vec::new()).or(Err(ForwardError::NotOwner)),
+            false => peers.ask(vec![origin.slot_sub_request(&view, step.owner, &argv)]).await.remove(0),
+        };
+
+        match response {
+            Ok(error) if error.starts_with(b"-") => return Ok(error),
+            Ok(reply) if page.add(step, &reply)? => return Ok(page.encode(page.cursor, version)),
+            Ok(_) => {}
+            Err(error) if may_retry(peers, error, true) => peers.sleep(RETRY_INTERVAL).await,
+            Err(error) => return Err(explain(&view, Some(step.owner), error, false)),
+        }
+    }
 }
 
 impl Page {
-    /// Scans until the page is complete or must wait for a node.
-    fn resume(
-        mut self,
-        node: &Node,
-        view: &View,
-        origin: Origin,
-        out: &mut Vec<u8>,
-    ) -> Result<Option<PendingReply>, WireError> {
-        let version = origin.context.version;
-        let mut parser = Parser::new(Limits::default());
-        let request = self.request.clone();
-        let args = super::own_request(&mut parser, &request);
+    fn new(view: &View, args: Args<'_>) -> Result<Page, WireError> {
+        let cursor =
+            std::str::from_utf8(args.get(1).unwrap_or_default()).ok().and_then(|text| text.parse::<u64>().ok());
+        let cursor = cursor.ok_or(WireError::InvalidCursor)?;
 
-        loop {
-            let Some(step) = self.next_run(view) else {
-                self.write(0, version, out);
-                return Ok(None);
-            };
+        let nodes = view.nodes().len().max(1);
+        let count = (0..args.len()).rfind(|at| args[*at].eq_ignore_ascii_case(b"count"));
+        let count = count.and_then(|at| parse_integer(args.get(at + 1)?));
+        let wanted = count.map_or(COUNT_DEFAULT, |count| usize::try_from(count).unwrap_or(1)).min(COUNT_MAX * nodes);
 
-            let owner = view.node(step.owner).expect("the step was planned with this view");
-            if !view.is_reachable(owner) || owner.is_waited_for {
-                if self.found == 0 {
-                    return Err(unreached(view, owner, step));
-                }
-                self.write(self.cursor, version, out);
-                return Ok(None);
-            }
-
-            let start = step.start.to_string();
-            let mut argv: Vec<&[u8]> = args.iter().collect();
-            argv[1] = start.as_bytes();
-            if step.owner != view.me {
-                return Ok(Some(self.forward(view, origin, step, &argv)));
-            }
-
-            let reply = match origin.run_here(node, view, &argv, &mut Vec::new()) {
-                Err(WireError::NotServing) => {
-                    return Ok(Some(self.forward(view, origin, step, &argv).with_barrier(RETRY_INTERVAL)));
-                }
-                reply => reply?,
-            };
-            if self.settle(step, &reply, version, out)? {
-                return Ok(None);
-            }
-        }
+        let steps_left = nodes + wanted;
+        Ok(Page {
+            cursor,
+            wanted,
+            found: 0,
+            keys: Vec::new(),
+            steps_left,
+            empty_until: BTreeMap::new(),
+            epoch: view.epoch(),
+        })
     }
 
     /// Returns the step for the next run that may have keys, or `None` at the end of the scan.
@@ -165,19 +135,8 @@ impl Page {
         }
     }
 
-    fn forward(self, view: &View, origin: Origin, step: Step, argv: &[&[u8]]) -> PendingReply {
-        let sub_requests = vec![origin.slot_sub_request(view, step.owner, argv)];
-        let plan = ReplyPlan::Cursor(Box::new(PendingPage { page: self, step }));
-        PendingReply { sub_requests, barrier: true, ..PendingReply::new(origin, plan) }
-    }
-
-    /// Adds the reply to a step. Returns `true` if that completes the client's reply, which is then in `out`.
-    fn settle(&mut self, step: Step, reply: &[u8], version: Version, out: &mut Vec<u8>) -> Result<bool, WireError> {
-        if reply.first() == Some(&b'-') {
-            out.extend_from_slice(reply);
-            return Ok(true);
-        }
-
+    /// Adds the reply to a step. Returns `true` if the page is complete.
+    fn add(&mut self, step: Step, reply: &[u8]) -> Result<bool, WireError> {
         let (cursor, keys) = split_page(reply).ok_or_else(malformed)?;
         let (count, header) = read_length(keys, b'*').ok_or_else(malformed)?;
         self.found += count;
@@ -188,9 +147,6 @@ impl Page {
         self.cursor = self.unfinished_at(step, cursor)?.unwrap_or(after);
 
         let continues = self.cursor == after && after != 0 && self.found < self.wanted && self.steps_left > 0;
-        if !continues {
-            self.write(self.cursor, version, out);
-        }
         Ok(!continues)
     }
 
@@ -209,38 +165,14 @@ impl Page {
         Ok(None)
     }
 
-    fn write(&self, cursor: u64, version: Version, out: &mut Vec<u8>) {
-        let mut reply = Reply::new(out, version);
+    fn encode(&self, cursor: u64, version: Version) -> Vec<u8> {
+        let mut out = Vec::new();
+        let mut reply = Reply::new(&mut out, version);
         reply.array(2);
         reply.bulk(cursor.to_string().as_bytes());
         reply.array(self.found);
         reply.raw(&self.keys);
-    }
-}
-
-impl CompletedReply<'_> {
-    /// Continues the scan with a node's reply or failure.
-    pub(super) fn settle_page(
-        &self,
-        pending: PendingPage,
-        reply: Result<Vec<u8>, ForwardError>,
-        out: &mut Vec<u8>,
-    ) -> Result<Option<PendingReply>, WireError> {
-        let PendingPage { mut page, step } = pending;
-
-        let error = match reply {
-            Ok(reply) => {
-                let is_complete = page.settle(step, &reply, self.origin.context.version, out)?;
-                return if is_complete { Ok(None) } else { page.resume(self.node, self.view, self.origin, out) };
-            }
-            Err(error) => error,
-        };
-        if !self.may_retry_all(error, true) {
-            return Err(self.explain(0, error));
-        }
-
-        let again = page.resume(self.node, self.view, self.retried(), out)?;
-        Ok(again.map(|again| again.with_barrier(RETRY_INTERVAL)))
+        out
     }
 }
 

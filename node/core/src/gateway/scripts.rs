@@ -5,6 +5,8 @@
 //! EVALSHA, not cached   ─► all other nodes are asked for the source ─► found: run as EVAL; otherwise NOSCRIPT
 //! ```
 
+use super::apply_barrier::await_applied;
+use super::coroutine::{Coroutine, Traits};
 use super::{CompletedReply, ForwardError, Origin, PendingReply, RETRY_INTERVAL, ReplyPlan, own_request};
 use crate::job::{EncodedRequest, Job, JobState, Kind};
 use crate::memcached;
@@ -57,7 +59,7 @@ impl PendingReply {
 
     /// Returns whether the request waits for replicas, which can take indefinitely.
     pub fn waits_for_replicas(&self) -> bool {
-        matches!(self.plan, ReplyPlan::WaitForReplicas(_))
+        matches!(&self.plan, ReplyPlan::Coroutine(coroutine) if coroutine.peers.traits.waits_for_replicas)
     }
 
     /// Returns the job that must run before the reply, if any. Pass it to [`Node::submit`].
@@ -65,9 +67,8 @@ impl PendingReply {
         match &self.plan {
             ReplyPlan::Script(running) => Some(&running.job),
             ReplyPlan::Pipeline(job) => Some(job),
-            ReplyPlan::Receipt(awaited) => Some(&awaited.job),
             ReplyPlan::Detour(detour) => Some(&detour.job),
-            ReplyPlan::Blocking(attempt) => attempt.job.as_ref(),
+            ReplyPlan::Coroutine(coroutine) => coroutine.job.as_ref(),
             _ => None,
         }
     }
@@ -104,8 +105,11 @@ impl CompletedReply<'_> {
                     true => memcached::memlimit_reply(&made.bytes).as_bytes().to_vec(),
                     false => made.bytes,
                 };
-                if is_spread && let Some(spread) = self.spread(reply.clone()) {
-                    return Ok(Some(spread));
+                if is_spread {
+                    return Coroutine::reply(self.node, self.origin, Traits::default(), out, async |peers| {
+                        await_applied(peers).await;
+                        Ok(reply)
+                    });
                 }
 
                 out.extend_from_slice(&reply);

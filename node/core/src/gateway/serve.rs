@@ -191,8 +191,15 @@ fn run_handler(
             Ok(())
         }
         Some(PeerCommand::InvalidateVia) => node.invalidator().handle_invalidate_via(version, args, out),
-        Some(PeerCommand::PubSub) => node.notifier().handle_pubsub(version, args, out),
-        Some(PeerCommand::Block) => blocking::handle_block(node, view, worker, header.context, args, out),
+        Some(PeerCommand::PubSub) => {
+            let result = node.notifier().handle_pubsub(version, args, out);
+            // The message may have withdrawn waiters for which keys are held.
+            node.serve_scheduled(worker);
+            result
+        }
+        Some(PeerCommand::Block | PeerCommand::Poll) => {
+            blocking::handle_block(node, view, worker, header.context, args, out)
+        }
         Some(PeerCommand::Memcached) if args.len() >= 3 => {
             let command = memcached::row_of(&args[2], args.iter().skip(3));
             if !route::is_all_mine(view, command, args, database) {

@@ -75,9 +75,11 @@ impl PendingReply {
         if self.round().is_some() {
             return (stages.total() >= node.slow.bounds().took).then(|| self.args());
         }
-        if let ReplyPlan::Blocking(attempt) = &self.plan {
-            return (stages.total() >= node.slow.bounds().took).then(|| attempt.request.clone());
+        if let ReplyPlan::Coroutine(coroutine) = &self.plan {
+            let request = coroutine.peers.traits.request.as_deref();
+            return request.filter(|_| stages.total() >= node.slow.bounds().took).map(<[u8]>::to_vec);
         }
+
         // A transaction is forwarded in an internal encoding that the client never sent.
         let is_clients =
             matches!(self.plan, ReplyPlan::Whole) && !std::ptr::eq(self.origin.command, &*transaction::ROW);

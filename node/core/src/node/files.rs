@@ -61,10 +61,12 @@ impl Node {
         metadata.pin_rules.extend(pin_rules.iter().cloned());
 
         let metadata = Arc::new(metadata);
-        let mut node = Node::new(config, Arc::clone(&metadata));
-        node.keyspace.is_clock_frozen = true;
+        let node = Arc::new_cyclic(|me| {
+            let mut node = Node::with_handle(config, Arc::clone(&metadata), me);
+            node.keyspace.is_clock_frozen = true;
+            node
+        });
 
-        let node = Arc::new(node);
         node.publish(metadata, None);
         node
     }

@@ -388,7 +388,7 @@ fn clients_beyond_limit_are_rejected() {
 #[test]
 fn random_numbers_are_determined_by_seed() {
     let node = |seed: u64| Node::new(Config { seed, ..fixture::config(0) }, Arc::new(fixture::metadata(1)));
-    let three = |node: Node| [node.random(), node.random(), node.random()];
+    let three = |node: Arc<Node>| [node.random(), node.random(), node.random()];
     assert_eq!(three(node(7)), three(node(7)));
     assert_ne!(three(node(7)), three(node(8)));
 }

@@ -18,6 +18,7 @@ use dcache_replication::commit::message::{Status, calls_in, is_compound};
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::locks::Lock;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -202,16 +203,20 @@ impl Calls {
         !self.list.is_empty() && self.list.iter().all(|call| call.index != 0 && !is_compound(call.index))
     }
 
-    /// Returns the number of leading calls whose replies are expected to fit in one response. It separates no calls
-    /// with the same index.
+    /// Returns the number of leading calls that can run together: their replies are expected to fit in one response,
+    /// and none uses a key before the remote waiters that an earlier one wakes. It separates no calls with the same
+    /// index.
     pub fn count_fitting(&self, cx: &RoundContext<'_>, now_ms: u64) -> usize {
         let last_index = self.list.last().map_or(0, |call| call.index);
         let mut request_bytes = 0;
         let mut reply_bytes = 0;
         let mut count = 0;
 
+        let mut awaited = BTreeSet::new();
         for unit in self.units() {
-            if reply_bytes >= REPLY_BYTES_MAX {
+            if reply_bytes >= REPLY_BYTES_MAX
+                || (cx.node.blocking.has_waiters() && self.overtakes_waiter(cx, unit, &mut awaited))
+            {
                 break;
             }
             count += unit.len();
@@ -224,6 +229,24 @@ impl Calls {
             }
         }
         count
+    }
+
+    /// Returns whether `unit` uses one of the `awaited` keys. If not, adds those that it writes for remote waiters.
+    fn overtakes_waiter<'a>(
+        &'a self,
+        cx: &RoundContext<'_>,
+        unit: &[ParsedCall],
+        awaited: &mut BTreeSet<&'a [u8]>,
+    ) -> bool {
+        let keys = |call: &ParsedCall| command::keys_of(call.command, self.args(call));
+        if unit.iter().flat_map(keys).any(|key| awaited.contains(key)) {
+            return true;
+        }
+
+        for call in unit.iter().filter(|call| call.command.is_write()) {
+            awaited.extend(keys(call).filter(|key| cx.node.blocking.has_remote_waiter(call.database, key)));
+        }
+        false
     }
 
     /// Returns whether the calls of one unit are compound and read more than fits in a response. Such a unit must run as

@@ -15,7 +15,7 @@
 use super::plan::by_owner;
 use super::samples::Selection;
 use super::scratch::{Change, Computed, Dumped, ScratchOutcome, Values};
-use crate::gateway::blocking::{is_probed, join_streams, probe_of, reads_streams, requests_per_owner};
+use crate::gateway::blocking::{Share, is_probed, join_streams, probe_of, reads_streams, shares_of};
 use crate::node::{Node, ScratchNode};
 use dcache_commands::{Command, InternalFlags, Routing, key, keys_of, read_keys, string};
 use dcache_keyspace::internal::{MISS, PEEK, PUT, REMOVE};
@@ -67,8 +67,8 @@ impl Composed<'_, '_> {
                 }
                 reply.integer((is_copied == Some(true)).into());
             }
-            _ if is_probed(self.command) => self.read_group(out)?,
-            _ if self.command.routing == Routing::Sequential => self.try_each_owner(out)?,
+            _ if reads_streams(self.command) => self.read_streams(out)?,
+            _ if self.command.routing == Routing::Sequential => self.pop_first(out)?,
             _ if self.command.internal_flags.has(InternalFlags::TAGS_OF_PARTS) => reply.raw(&self.set_with_tags()?),
             _ => reply.raw(&self.compute()?),
         }
@@ -217,43 +217,39 @@ impl Composed<'_, '_> {
         }
     }
 
-    /// Runs `XREADGROUP` without blocking. All owners validate their streams before any of them consumes an entry.
-    fn read_group(&mut self, out: &mut Vec<u8>) -> Result<(), WireError> {
-        let requests = requests_per_owner(self.view, self.database, self.command, self.args)?;
-        let probes: Vec<Vec<u8>> = requests.iter().map(|request| probe_of(request)).collect();
-        self.ask(self.database, &probes)?;
+    /// Runs `XREAD` or `XREADGROUP` without blocking. All owners validate their streams before any consumes an entry.
+    fn read_streams(&mut self, out: &mut Vec<u8>) -> Result<(), WireError> {
+        let shares = shares_of(self.view, self.database, self.command, self.args)?;
+        let requests: Vec<Vec<u8>> = shares.iter().map(|share| share.request(self.command, self.args)).collect();
+        if is_probed(self.command) {
+            self.ask(self.database, &Vec::from_iter(requests.iter().map(|request| probe_of(request))))?;
+        }
 
         let mut found = Vec::new();
-        for reply in (self.run_batch)(self.database, &requests)? {
+        for (share, reply) in shares.iter().zip((self.run_batch)(self.database, &requests)?) {
             if has_result(&reply)? {
-                found.push(reply);
+                found.push((share, reply));
             }
         }
-        self.write_found(&found, out)
+
+        if found.is_empty() {
+            Reply::new(out, self.version).null_array();
+            return Ok(());
+        }
+        join_streams(self.command, self.args, &found, self.version, out)
     }
 
-    /// Runs a command such as `LMPOP` or `XREAD` on one owner after the other, without blocking.
-    fn try_each_owner(&mut self, out: &mut Vec<u8>) -> Result<(), WireError> {
-        let mut found = Vec::new();
-        for request in requests_per_owner(self.view, self.database, self.command, self.args)? {
-            let reply = (self.run_batch)(self.database, &[request])?.concat();
-            if has_result(&reply)? {
-                found.push(reply);
-            }
-            if !found.is_empty() && !reads_streams(self.command) {
-                break;
-            }
-        }
-        self.write_found(&found, out)
-    }
+    /// Runs a pop such as `LMPOP` without blocking, on the first of its keys that exists.
+    fn pop_first(&mut self, out: &mut Vec<u8>) -> Result<(), WireError> {
+        let wrapper = Self::read_wrapper(false);
+        let checks: Vec<_> = keys_of(self.command, self.args).map(|key| wrapped(&wrapper, &[b"EXISTS", key])).collect();
+        let place = self.ask(self.database, &checks)?.iter().position(|reply| *reply == Value::Integer(1));
 
-    /// Appends the reply that combines the owners' results.
-    fn write_found(&self, found: &[Vec<u8>], out: &mut Vec<u8>) -> Result<(), WireError> {
-        match found {
-            [] => Reply::new(out, self.version).null_array(),
-            [reply] => out.extend_from_slice(reply),
-            all => join_streams(all, self.version, out)?,
-        }
+        // If none exists, the first one's owner checks the arguments and returns the null.
+        let share = Share { owner: self.view.me, places: vec![place.unwrap_or(0)] };
+        let reply = (self.run_batch)(self.database, &[share.request(self.command, self.args)])?.concat();
+        has_result(&reply)?;
+        out.extend_from_slice(&reply);
         Ok(())
     }
 

@@ -241,7 +241,7 @@ impl Plan {
 }
 
 /// Groups the positions of a command's keys by owner.
-pub(super) fn by_owner(
+pub(crate) fn by_owner(
     view: &View,
     database: u16,
     command: &'static Command,

@@ -112,7 +112,7 @@ impl ScratchNode {
             namespace.eviction = Eviction::None;
         }
 
-        ScratchNode(Mutex::new(Box::new(Node::new(config, metadata.into()))))
+        ScratchNode(Mutex::new(Node::new(config, metadata.into())))
     }
 
     pub(super) fn run(

@@ -136,7 +136,7 @@ fn tonumber_agrees_with_arithmetic_conversion() {
 #[test]
 fn library_output_size_is_bounded() {
     let config = crate::Config { memory_bytes: 256 << 20, ..fixture::config(0) };
-    let node = Arc::new(crate::Node::new(config, Arc::new(fixture::metadata(1))));
+    let node = crate::Node::new(config, Arc::new(fixture::metadata(1)));
     fixture::lease(&node);
     let cluster = Cluster::of(vec![node]);
     let mut client = cluster.client(0, ListenerKind::Gateway);

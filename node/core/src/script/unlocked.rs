@@ -131,7 +131,7 @@ impl Execution<'_> {
 
         let target = self.target(command, args)?;
         let mut next = match target.route {
-            Route::Everywhere(gather) => gateway::everywhere(node, view, origin, gather, args, out)?,
+            Route::Everywhere(gather) => gateway::everywhere(node, origin, gather, args, out)?,
             _ => return self.execute(target, command, args, out),
         };
 

@@ -6,7 +6,8 @@ use crate::isolation::Admission;
 use crate::job::{EncodedRequest, Job};
 use crate::route;
 use crate::transaction::{Footprint, Transaction};
-use dcache_commands::{Command, InternalFlags, Routing};
+use crate::gateway::blocking::reads_streams;
+use dcache_commands::{Flags, Command, InternalFlags, Routing};
 use dcache_protocol::error::WireError;
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::clients::listener_kind::ListenerKind;
@@ -83,6 +84,10 @@ impl<'a> Request<'a> {
             Routing::Broadcast => !command.keys.is_empty(),
             _ => false,
         };
+        // A pop that may block takes its place behind the waiters for which the key is held.
+        let joins_waiters = command.flags.has(Flags::BLOCKING) && state.may_wait && !reads_streams(command);
+        let _passes = joins_waiters.then(|| node.locks.pass_turns(worker));
+
         is_local.then(|| node.admit(view, worker, command, args, database))
     }
 

@@ -2,14 +2,16 @@
 //! keys that they report.
 
 use super::{Executed, Request};
-use crate::blocking::{Arrival, Blocked, WaitRequest, keys_of};
+use crate::blocking::{Arrival, Blocked, Occasion, WaitRequest, keys_of};
 use crate::gateway::PendingReply;
-use crate::gateway::blocking::{NextAttempt, begin, moves_in_round};
+use crate::gateway::blocking::{begin, moves_in_round, reads_streams};
+use crate::gateway::coroutine::Progress;
 use crate::handlers::ClientState;
 use crate::handlers::run::RunMode;
 use crate::route::Route;
 use dcache_commands::{Command, Flags, Routing};
 use dcache_engine::Kind;
+use dcache_keyspace::stream::read::has_block_option;
 use dcache_protocol::error::WireError;
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::monitoring::stats::CommandOutcome;
@@ -73,14 +75,18 @@ impl Request<'_> {
             return Ok(Executed::Forwarded(Box::new(PendingReply::whole(origin, node, self.args))));
         }
 
-        let blocked = if state.may_wait { self.blocked(command, state)? } else { None };
-        match begin(self.node, self.view, origin, blocked, self.args, out)? {
-            NextAttempt::Forward(pending_reply) => {
+        let may_block = state.may_wait && (!reads_streams(command) || has_block_option(self.args));
+        let blocked = if may_block { self.blocked(command, state)? } else { None };
+        match begin(self.node, origin, blocked, self.args.encoded().into())? {
+            Progress::Pending(pending_reply) => {
                 self.stats.forwarded.add(pending_reply.sub_requests.len() as u64);
                 Ok(Executed::Forwarded(Box::new(pending_reply)))
             }
-            NextAttempt::Wait(blocked) => Ok(Executed::Blocked(blocked)),
-            NextAttempt::Done => Ok(Executed::Replied { command, outcome: CommandOutcome::Replied }),
+            Progress::Blocked(blocked) => Ok(Executed::Blocked(blocked)),
+            Progress::Replied(reply) => {
+                out.append_as_one(reply);
+                Ok(Executed::Replied { command, outcome: CommandOutcome::Replied })
+            }
         }
     }
 
@@ -122,7 +128,7 @@ impl Request<'_> {
         blocked.wait_here(*waits_for)?;
         blocked.park();
         // Catch writes that happened between the attempt and the registration.
-        self.node.serve_waiters_from(self.view, self.worker, keys, from);
+        self.node.serve_waiters(self.view, self.worker, keys, Occasion::Arrival(from));
         Ok(Executed::Blocked(blocked))
     }
 

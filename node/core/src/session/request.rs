@@ -4,8 +4,9 @@
 
 use super::blocking;
 use crate::blocking::Blocked;
+use crate::gateway::coroutine::{Coroutine, Peers, Traits};
 use crate::gateway::replica_wait;
-use crate::gateway::{self, Origin, PendingReply};
+use crate::gateway::{self, Origin, PendingReply, disk_wait, receipt, watched};
 use crate::handlers::ClientState;
 use crate::handlers::config::needs_consensus;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
@@ -219,7 +220,7 @@ impl Request<'_> {
             }
             _ if command.routing == Routing::WaitForReplicas && self.view.has_replicas() => {
                 let origin = self.origin(command, state);
-                replica_wait::wait(self.node, self.view, origin, &mut state.written, self.args).map(Some)
+                replica_wait::wait(self.node, self.view, origin, &mut state.written, self.args, out)
             }
             Route::Local if matches!(command.routing, Routing::Script | Routing::Proposed | Routing::Broadcast) => {
                 Ok(Some(self.job(command, state)))
@@ -230,14 +231,20 @@ impl Request<'_> {
             Route::Local if command.may_await_disk() => {
                 if command.name == "waitaof" && self.node.replication().write_log.is_of_member() {
                     let origin = self.origin(command, state);
-                    return replica_wait::wait_for_logs(self.node, self.view, origin, &mut state.written, self.args)
-                        .map(Some);
+                    return replica_wait::wait_for_logs(
+                        self.node,
+                        self.view,
+                        origin,
+                        &mut state.written,
+                        self.args,
+                        out,
+                    );
                 }
 
                 let start = out.checkpoint();
                 state.disk_wait = None;
                 self.invocation(command, state, RunMode::Standalone).run(state, out)?;
-                Ok(self.await_disk(command, state, out, start))
+                self.await_disk(command, state, out, start)
             }
             Route::Local => self.invocation(command, state, RunMode::Standalone).run(state, out).map(|()| None),
             _ if self.is_tracked_script(command, state) => {
@@ -246,7 +253,7 @@ impl Request<'_> {
             Route::Remote(node) => Ok(Some(PendingReply::whole(self.origin(command, state), node, self.args))),
             Route::Split(_) => Ok(Some(self.job(command, state))),
             Route::Everywhere(gather) => {
-                gateway::everywhere(self.node, self.view, self.origin(command, state), gather, self.args, out)
+                gateway::everywhere(self.node, self.origin(command, state), gather, self.args, out)
             }
             Route::Together => {
                 route::to_main_owner(self.view, command, self.args, state.context.database).map(|route| match route {
@@ -256,13 +263,9 @@ impl Request<'_> {
                     _ => Some(self.job(command, state)),
                 })
             }
-            Route::Sequential => gateway::blocking::pop_from_each_owner(
-                self.node,
-                self.view,
-                self.origin(command, state),
-                self.args,
-                out,
-            ),
+            Route::Sequential => {
+                gateway::blocking::pop_without_blocking(self.node, self.origin(command, state), self.args, out)
+            }
         }
     }
 
@@ -273,10 +276,13 @@ impl Request<'_> {
         state: &mut ClientState,
         out: &mut ReplyBuffer,
         start: Checkpoint,
-    ) -> Option<PendingReply> {
-        let wait = state.disk_wait.take()?;
+    ) -> Result<Option<PendingReply>, WireError> {
+        let Some(wait) = state.disk_wait.take() else { return Ok(None) };
         out.rollback(start);
-        Some(PendingReply::awaiting_disk(self.origin(command, state), *wait))
+        let origin = self.origin(command, state);
+        Coroutine::reply(self.node, origin, Traits::default(), out, async move |peers| {
+            disk_wait::await_disk(peers, *wait).await
+        })
     }
 
     /// Handles an error from running the command: writes it as the reply, unless the request must be retried.
@@ -323,14 +329,15 @@ impl Request<'_> {
         state.disk_wait = None;
         self.invocation(command, state, RunMode::Unowned).run(state, out)?;
 
-        if let Some(pending_reply) = self.await_disk(command, state, out, checkpoint) {
+        if let Some(pending_reply) = self.await_disk(command, state, out, checkpoint)? {
             return Ok(Some(pending_reply));
         }
 
         if let Some(watch_request) = state.watch_request.take() {
             // The waits refer to the discarded reply. No value has been read, so the next one needs none.
             out.rollback(checkpoint);
-            return PendingReply::watched(self.view, self.origin(command, state), *watch_request).map(Some);
+            let watch = async move |peers: &Peers| watched::watch(peers, *watch_request).await;
+            return Coroutine::reply(self.node, self.origin(command, state), Traits::default(), out, watch);
         }
 
         if let Some(invalidates) = state.invalidates.take() {
@@ -347,7 +354,9 @@ impl Request<'_> {
 
         if let Some(awaited) = state.awaited.take() {
             let reply = out.split_off(start);
-            return Ok(Some(PendingReply::awaiting(self.origin(command, state), *awaited, reply)));
+            let traits = receipt::traits(awaited.purpose);
+            let wait = async move |peers: &Peers| receipt::await_receipt(peers, *awaited, reply).await;
+            return Coroutine::reply(self.node, self.origin(command, state), traits, out, wait);
         }
 
         if command.routing == Routing::Stats {

@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 pub fn node(number: usize, metadata: &Metadata) -> Arc<Node> {
-    Arc::new(Node::new(config(number), Arc::new(metadata.clone())))
+    Node::new(config(number), Arc::new(metadata.clone()))
 }
 
 /// Takes a whole slot, or queues for it, until the claim is dropped.

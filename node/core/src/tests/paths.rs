@@ -310,6 +310,8 @@ fn denial_while_blocked_agrees_with_immediate_one() {
             let reply = client.received();
             assert_eq!(reply, format!("-NOPERM {reason}|"), "{case}");
             assert_eq!(client.request(command), reply, "{case}");
+
+            cluster.exchange_interests();
             assert_eq!(subscriber.pushes(), messages(&["rpush"]), "{case}");
             assert_eq!(lengths(&cluster), ":2|:0|", "{case}");
         }

@@ -16,7 +16,7 @@ fn cluster(count: usize, pairs: &[(&str, &str)]) -> Cluster {
     let metadata = Arc::new(fixture::metadata(count));
     let node = |number| {
         let config = Config { renames: renames.clone(), ..fixture::config(number) };
-        Arc::new(Node::new(config, Arc::clone(&metadata)))
+        Node::new(config, Arc::clone(&metadata))
     };
     Cluster::of((0..count).map(node).collect())
 }

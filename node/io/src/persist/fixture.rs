@@ -65,7 +65,7 @@ pub fn open(disk: Option<Arc<FlakyDisk>>, dir: &Path, count: u64, metadata: &Met
         memory_ceiling_bytes: None,
         renames: Default::default(),
     };
-    let core = Arc::new(Node::new(config, Arc::new(metadata.clone())));
+    let core = Node::new(config, Arc::new(metadata.clone()));
     if let Persist::Every(interval_ms) = persist {
         core.saves().stand_in_for_redis(Some(SaveSettings { interval_ms, ..SaveSettings::default() }));
     }

@@ -56,7 +56,7 @@ impl StoppedNode {
             }
         }
 
-        let core = Arc::new(Node::new(private_config(me), Arc::new(metadata.clone())));
+        let core = Node::new(private_config(me), Arc::new(metadata.clone()));
 
         let disk = OverlayDisk::new(data_dir, STORE_DIR).map_err(|error| error.to_string())?;
         let store = Store::open_on(Arc::new(disk), core.clone(), data_dir, me.id, keys).map_err(|it| it.to_string())?;

@@ -8,14 +8,14 @@ use super::groups::no_group;
 use super::{is_evicted, parse_count, parse_id, put_entries, put_entry, put_id_and_fields};
 use crate::collection::{error, is, when};
 use crate::number::parse_integer;
-use crate::{Context, WaitsFor};
+use crate::{Context, StreamWant, WaitsFor};
 use dcache_engine::{Edit, Kind, StreamEntry, StreamId};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
 
 /// The end of the `NOGROUP` error of `XREADGROUP`.
@@ -182,6 +182,18 @@ impl<'a> ReadOptions<'a> {
         Ok(idle.any(|(id, _)| stream.get(id).is_some()))
     }
 
+    /// Returns the distinct keys of a read that has found nothing, and the entries that it waits for in each.
+    fn wants(&self, froms: &[From]) -> (Vec<Box<[u8]>>, Vec<StreamWant>) {
+        let mut earliest = BTreeMap::new();
+        for (key, from) in self.keys.iter().zip(froms) {
+            let id = if let From::Behind(id) = from { *id } else { StreamId::MAX };
+            earliest.entry(*key).and_modify(|known| *known = id.min(*known)).or_insert(id);
+        }
+
+        let want = |id| self.group.map_or(StreamWant::After(id), |(group, _)| StreamWant::Undelivered(group.into()));
+        earliest.into_iter().map(|(key, id)| (Box::from(key), want(id))).unzip()
+    }
+
     /// Returns the request to retry after blocking, with `$` and `+` replaced by concrete IDs. Returns `None` if it
     /// contains neither.
     fn rewritten(&self, args: Args<'_>, froms: &[From]) -> Option<Vec<u8>> {
@@ -284,9 +296,8 @@ fn write_reply(context: &mut Context<'_>, options: &ReadOptions<'_>, froms: &[Fr
         context.reply.null_array();
         if let Some(until) = options.until {
             let request = options.rewritten(context.args, froms);
-            let keys = options.keys.iter().map(|key| Box::from(*key)).collect();
-            let when_gone = options.group.is_some();
-            *context.waits_for = Some(Box::new(WaitsFor { kind: Kind::Stream, keys, until, when_gone, request }));
+            let (keys, wants) = options.wants(froms);
+            *context.waits_for = Some(Box::new(WaitsFor { kind: Kind::Stream, keys, until, wants, request }));
         }
         return;
     }

@@ -47,6 +47,8 @@ struct Entry {
 #[derive(Default)]
 struct ClaimState {
     holder: Holder,
+    /// Whether the claims of [`Holder::Turn`] do not conflict with this one.
+    passes_turns: bool,
     /// Time of the last sweep before the claim first asked for locks.
     since: Duration,
     grant: Grant,
@@ -152,9 +154,19 @@ impl Table {
         self.claims[id as usize].grant
     }
 
+    /// Lets a claim pass those of [`Holder::Turn`].
+    pub fn pass_turns(&mut self, id: u32) {
+        self.claims[id as usize].passes_turns = true;
+    }
+
     /// Returns whether a command with `lock` may run now, on a thread that acts for claim `id`.
-    pub fn admits_command(&self, id: u32, lock: Lock) -> bool {
-        self.blockers(id, lock).all(|claim| claim.holder == Holder::Save && claim.grant == Grant::Waiting)
+    pub fn admits_command(&self, id: u32, lock: Lock, passes_turns: bool) -> bool {
+        let passes = passes_turns && self.has_turn(lock.slot);
+
+        self.blockers(id, lock).all(|claim| match claim.grant {
+            Grant::Waiting => passes || claim.holder == Holder::Save,
+            _ => passes && claim.holder == Holder::Turn,
+        })
     }
 
     pub fn clock_lag(&self, slot: u16, now: Duration) -> Duration {
@@ -163,6 +175,7 @@ impl Table {
             match claim.holder {
                 // A script on another node may have run for any time before it came here.
                 Holder::Round => Duration::MAX,
+                Holder::Turn => Duration::ZERO,
                 _ => clock_lag_since(claim.since, now),
             }
         };
@@ -181,7 +194,7 @@ impl Table {
             match entry.claim == id {
                 true if entry.lock.covers(lock) => return Ok(()),
                 true => own += 1,
-                false if entry.lock.conflicts_with(lock) => return Err(Denial::Conflict),
+                false if self.conflicts(id, lock, entry) => return Err(Denial::Conflict),
                 false => {}
             }
         }
@@ -225,16 +238,24 @@ impl Table {
 
     fn enqueue(&mut self, id: u32, wanted: &[Lock]) -> Result<(), Denial> {
         self.drop_held(id);
+
+        // The claims in the queue may be waiting for a turn, which in turn waits for this claim.
+        let overtakes = self.claims[id as usize].passes_turns && wanted.iter().any(|lock| self.has_turn(lock.slot));
+        let stage = if overtakes { Stage::Overtaking } else { Stage::Queued };
+
         for lock in wanted {
             if let Some(text) = self.blocker(id, *lock).and_then(|blocker| blocker.busy) {
                 return Err(Denial::Busy(text));
             }
-            if self.is_draining(lock.slot) {
+            if self.is_draining(lock.slot) && !(overtakes && self.has_turn(lock.slot)) {
                 return Err(Denial::Draining);
             }
-
             self.open_queue(lock.slot);
-            self.insert(id, *lock, Stage::Queued);
+            self.insert(id, *lock, stage);
+        }
+
+        if overtakes {
+            self.grant_if_free(id);
         }
         Ok(())
     }
@@ -245,7 +266,7 @@ impl Table {
             if entry.claim == id && entry.lock.covers(lock) {
                 return Ok(());
             }
-            if entry.claim != id && entry.lock.conflicts_with(lock) {
+            if self.conflicts(id, lock, entry) {
                 if !matches!(self.claims[entry.claim as usize].holder, Holder::Brief | Holder::Save) {
                     return Err(Denial::Conflict);
                 }
@@ -288,6 +309,7 @@ impl Table {
         claim.holder = Holder::default();
         claim.grant = Grant::default();
         claim.busy = None;
+        claim.passes_turns = false;
 
         self.spare_claims.push(id);
     }
@@ -429,11 +451,25 @@ impl Table {
         &self.queues[usize::from(self.queue_of[usize::from(slot)])]
     }
 
+    /// Returns whether `entry` excludes claim `id` from `lock`.
+    #[inline]
+    fn conflicts(&self, id: u32, lock: Lock, entry: &Entry) -> bool {
+        let passes = |claim: u32, other: u32| {
+            self.claims[claim as usize].passes_turns && self.claims[other as usize].holder == Holder::Turn
+        };
+
+        entry.claim != id && entry.lock.conflicts_with(lock) && !passes(id, entry.claim) && !passes(entry.claim, id)
+    }
+
+    fn has_turn(&self, slot: u16) -> bool {
+        self.queue(slot).iter().any(|entry| self.claims[entry.claim as usize].holder == Holder::Turn)
+    }
+
     /// Returns the other claims that conflict with `lock` and are ahead of the entry of claim `id` for it.
     fn blockers(&self, id: u32, lock: Lock) -> impl Iterator<Item = &ClaimState> {
         let queue = self.queue(lock.slot).iter();
         let ahead = queue.take_while(move |entry| entry.claim != id || !entry.lock.covers(lock));
-        let conflicting = ahead.filter(move |entry| entry.claim != id && entry.lock.conflicts_with(lock));
+        let conflicting = ahead.filter(move |entry| self.conflicts(id, lock, entry));
         conflicting.map(move |entry| &self.claims[entry.claim as usize])
     }
 
@@ -444,7 +480,7 @@ impl Table {
     /// Returns whether a claim other than `id` holds a lock that conflicts with `lock`.
     fn has_conflicting_holder(&self, id: u32, lock: Lock) -> bool {
         let mut held = self.queue(lock.slot).iter().take_while(|entry| entry.stage == Stage::Held);
-        held.any(|entry| entry.claim != id && entry.lock.conflicts_with(lock))
+        held.any(|entry| self.conflicts(id, lock, entry))
     }
 
     #[inline]
@@ -531,7 +567,7 @@ impl Table {
             if entry.stage != Stage::Held {
                 self.grant_if_free(entry.claim);
             }
-            if entry.lock == Lock::on_slot(slot) {
+            if entry.lock == Lock::on_slot(slot) && !self.claims[entry.claim as usize].passes_turns {
                 return;
             }
             at += 1;

@@ -135,7 +135,7 @@ impl Process {
             memory_ceiling_bytes: None,
             renames: Default::default(),
         };
-        let core = Arc::new(Node::new(config, metadata.clone()));
+        let core = Node::new(config, metadata.clone());
         core.set_failure_timeout(world.setting.failure_timeout);
         let disk = Mount::attach(&world.volume(index));
         let store = Store::open_on(disk, core.clone(), DATA_DIR.as_ref(), CLUSTER_ID, &[]);

@@ -3,23 +3,24 @@
 //! A `BLMOVE` whose destination is on another node waits on the owner of its source, holding nothing. When its turn
 //! comes, that node runs it as a round. It stays registered until the round ends, or a later waiter could take its element.
 
-use super::{NOTHING, YIELDED};
-use crate::blocking::Requester;
+use super::{NOTHING, READY, YIELDED};
+use crate::blocking::{Arrival, Occasion, Requester};
 use crate::gateway::merge::is_null;
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, RunMode};
 use crate::job::{EncodedRequest, Job, JobState, Mover};
 use crate::node::Node;
 use crate::route;
-use crate::transaction::with_request;
 use dcache_commands::{self as command, Command, Flags, Routing};
-use dcache_engine::Kind;
+use dcache_keyspace::internal::XPROBE;
 use dcache_notifications::BlockedClients;
 use dcache_protocol::error::WireError;
-use dcache_protocol::peer::{DataHeader, RequestContext};
+use dcache_protocol::peer::{DataHeader, PeerCommand, RequestContext};
 use dcache_protocol::resp::parse::Args;
 use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::locks::KeyGuard;
 use dcache_state::view::View;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Returns whether a blocking command moves an element from a local key, and needs a round to do so.
@@ -52,13 +53,13 @@ pub(crate) fn move_job(
     }
 
     let job = Job::of(node, view, EncodedRequest::of_peer(header, &args.encoded()), command, args);
-    job.mover.get_or_init(|| Box::new(Mover { gateway: requester.node, token: requester.token, source }));
+    job.mover.get_or_init(|| Box::new(Mover { gateway: requester.node, token: requester.token }));
     Some(job)
 }
 
 /// Passes the turn to the next waiter if `job` is a move that has ended. One that will be retried keeps its place.
 pub(crate) fn end_move(node: &Node, worker: usize, job: &Job, result: &JobState) {
-    let Some(Mover { gateway, token, source }) = job.mover.get().map(Box::as_ref) else { return };
+    let Some(Mover { gateway, token }) = job.mover.get().map(Box::as_ref) else { return };
     let has_ended = match result {
         JobState::Finished(reply) => !is_null(&reply.bytes),
         JobState::Refused(error) => !matches!(error, WireError::NotServing | WireError::NoLease),
@@ -67,7 +68,7 @@ pub(crate) fn end_move(node: &Node, worker: usize, job: &Job, result: &JobState)
 
     if has_ended && node.blocking.has_waiters() {
         node.blocking.withdraw(*gateway, *token);
-        node.serve_waiters(&node.view(), worker, vec![source.clone()]);
+        node.serve_scheduled(worker);
     }
 }
 
@@ -85,24 +86,50 @@ fn promised_before(
     }
 }
 
-/// Decodes a [`dcache_protocol::peer::PeerCommand::Block`] into the waiter and its request.
-pub(crate) fn parts_of(args: Args<'_>) -> Result<(Requester, &'static Command, Args<'_>), WireError> {
-    let malformed = || WireError::Other("ERR malformed peer request".into());
-    let text = |index: usize| std::str::from_utf8(args.get(index).unwrap_or_default()).unwrap_or_default();
-    let requester = Requester {
-        node: text(1).parse().map_err(|_| malformed())?,
-        incarnation: text(2).parse().map_err(|_| malformed())?,
-        token: text(3).parse().map_err(|_| malformed())?,
-    };
-    let args = args.from(4);
-    let command = command::find_call(args).ok_or_else(malformed)?;
-    if !command.flags.has(Flags::BLOCKING) || command.keys.is_empty() {
-        return Err(malformed());
-    }
-    Ok((requester, command, args))
+/// A blocking command that a gateway has sent on behalf of a waiter.
+pub(crate) struct BlockingCall<'a> {
+    pub requester: Requester,
+    /// The positions of the keys from which a pop may take, or `None` for all.
+    takes: Option<Range<usize>>,
+    pub command: &'static Command,
+    pub args: Args<'a>,
 }
 
-/// Runs a blocking command for another node's client.
+impl<'a> BlockingCall<'a> {
+    /// Decodes a [`PeerCommand::Block`] or a [`PeerCommand::Poll`].
+    pub fn parse(args: Args<'a>) -> Result<BlockingCall<'a>, WireError> {
+        fn field<T: std::str::FromStr>(args: Args<'_>, index: usize) -> Result<T, WireError> {
+            let text = std::str::from_utf8(args.get(index).unwrap_or_default()).unwrap_or_default();
+            text.parse().map_err(|_| malformed())
+        }
+
+        let requester = Requester { node: field(args, 1)?, incarnation: field(args, 2)?, token: field(args, 3)? };
+        let (takes, args) = match PeerCommand::of(&args[0]) {
+            Some(PeerCommand::Poll) => (Some(field(args, 4)?..field(args, 5)?), args.from(6)),
+            _ => (None, args.from(4)),
+        };
+
+        let command = command::find_call(args).ok_or_else(malformed)?;
+        if !command.flags.has(Flags::BLOCKING) || command.keys.is_empty() {
+            return Err(malformed());
+        }
+        Ok(BlockingCall { requester, takes, command, args })
+    }
+
+    /// Lets the call use keys that are held for waiters, unless it could take their data. The waiters' queue keeps a
+    /// pop from doing so.
+    pub fn pass_turns<'n>(&self, node: &'n Node, worker: usize) -> Option<KeyGuard<'n>> {
+        let is_new_consumer = self.command.name == "xreadgroup" && !node.blocking.is_registered(self.requester);
+
+        (self.requester.token != 0 && !is_new_consumer).then(|| node.locks.pass_turns(worker))
+    }
+}
+
+fn malformed() -> WireError {
+    WireError::Other("ERR malformed peer request".into())
+}
+
+/// Runs a blocking command for a gateway's client. If there is no data, registers the client as a waiter.
 pub(crate) fn handle_block(
     node: &Node,
     view: &View,
@@ -111,18 +138,20 @@ pub(crate) fn handle_block(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), WireError> {
-    let (requester, command, args) = parts_of(args)?;
-    try_or_wait(node, view, worker, context, requester, (command, args), out)
+    let call = BlockingCall::parse(args)?;
+    let _passes = call.pass_turns(node, worker);
+
+    let result = try_or_wait(node, view, worker, context, call, out);
+    node.serve_scheduled(worker);
+    result
 }
 
-/// Runs a blocking command locally. If there is no data, registers the client as a waiter.
-pub(super) fn try_or_wait(
+fn try_or_wait(
     node: &Node,
     view: &View,
     worker: usize,
     context: RequestContext,
-    requester: Requester,
-    (command, args): (&'static Command, Args<'_>),
+    BlockingCall { requester, takes, command, args }: BlockingCall<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), WireError> {
     let database = context.database;
@@ -139,41 +168,52 @@ pub(super) fn try_or_wait(
     let start = out.len();
     let is_early = !state.promised.is_empty();
     let has_yielded = node.yields_element(database, &state.promised);
-    state.promised.extend(only_waits.then(|| Box::from(&args[1])));
-    let mut run = |command: &'static Command, args: Args<'_>, out: &mut ReplyBuffer| {
+
+    let mut only_registers = only_waits;
+    if let Some(takes) = takes {
+        let has_data = |key: &[u8]| {
+            let key = (database, Box::from(key));
+            state.promised.binary_search(&key.1).is_err() && node.inspect_key(&key).is_some()
+        };
+
+        match command::keys_of(command, args).position(has_data) {
+            Some(at) if takes.contains(&at) => {}
+            Some(at) => {
+                out.extend_from_slice(&[READY, at.to_string().as_bytes(), b"\r\n"].concat());
+                return Ok(());
+            }
+            None => only_registers = true,
+        }
+    }
+    if only_registers {
+        state.promised = command::keys_of(command, args).map(Box::from).collect();
+        state.promised.sort_unstable();
+    }
+    let waits_for = {
         let mode = if only_waits { RunMode::Unowned } else { RunMode::Standalone };
         let ran = CallSite::for_peer(node, view, worker).invocation(command, args, database, mode).run(&mut state, out);
 
         let mut ready = std::mem::take(&mut state.ready);
         let waits_for = state.waits_for.take().filter(|_| ran.is_ok());
-        if waits_for.is_none() && !matches!(ran, Err(WireError::NotServing | WireError::NoLease)) {
+        // A consumer keeps its turn for the read that follows its probe.
+        let keeps_turn =
+            matches!(ran, Err(WireError::NotServing | WireError::NoLease)) || (command.name == XPROBE && ran.is_ok());
+        if waits_for.is_none() && !keeps_turn {
             node.blocking.withdraw(requester.node, requester.token);
             // Wake waiters even after an error: an element that this client did not take goes to the next one.
             node.wake_blocked(view, worker, &mut ready);
         }
-        ran.map(|()| waits_for)
+        ran.map(|()| waits_for)?
     };
-    let Some(waits_for) = run(command, args, out)? else { return Ok(()) };
+    let Some(waits_for) = waits_for else { return Ok(()) };
     out.truncate(start);
     if may_wait {
         node.blocking.register(node, requester, database, &waits_for, is_early)?;
-        // A write between the attempt and the registration did not notify this waiter. For a stream, only running the
-        // command again reveals new entries.
-        if waits_for.kind == Kind::Stream {
-            let mut again = |command, args: Args<'_>| run(command, args, out);
-            let found = match &waits_for.request {
-                Some(request) => with_request(request, again).unwrap_or(Err(WireError::Syntax)),
-                None => again(command, args),
-            };
-            if found?.is_none() {
-                return Ok(());
-            }
-            out.truncate(start);
-        } else {
-            let keys = waits_for.keys.iter().map(|key| (database, key.clone())).collect();
-            node.serve_waiters(view, worker, keys);
-        }
+        // A write between the attempt and the registration did not notify this waiter.
+        let keys = waits_for.keys.iter().map(|key| (database, key.clone())).collect();
+        node.serve_waiters(view, worker, keys, Occasion::Arrival(Arrival::FIRST));
     }
+
     // Round up, so that the timeout never expires early.
     let ms = waits_for.until.map(|until| until.saturating_sub(node.now()).as_nanos().div_ceil(1_000_000));
     out.extend_from_slice(NOTHING);

@@ -1,6 +1,7 @@
 //! Tests of blocking commands on remote keys: fairness, key order, lost messages and slot moves.
 
 use super::*;
+use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, held_by, id, key_of};
 use dcache_notifications::BlockedClients;
 use dcache_protocol::{Epoch, NodeState};
@@ -196,7 +197,7 @@ fn move_across_nodes_keeps_its_turn_during_its_round() {
         let key = key_of(1, 3, 0);
         let mut pusher = cluster.client(1, ListenerKind::Gateway);
         let mut mover = waiting(&cluster, gateway, &format!("BRPOPLPUSH {key} {} 0", key_of(2, 3, 0)));
-        pusher.run(&format!("RPUSH {key} a"));
+        pusher.run(&format!("LPUSH {key} a b"));
 
         // The owner accepts the mover's retry, but its round has not locked the source yet.
         let owner = &cluster.nodes[1];
@@ -207,7 +208,6 @@ fn move_across_nodes_keeps_its_turn_during_its_round() {
         assert!(with_request(&blocked.request(), start).flatten().is_some());
 
         let mut later = waiting(&cluster, 1, &format!("BRPOP {key} 0"));
-        pusher.run(&format!("LPUSH {key} b"));
         cluster.exchange_interests();
         assert_eq!(mover.received(), "$1|a|");
 
@@ -421,7 +421,39 @@ fn cluster_with_departed_waiter(key: &str) -> Cluster {
     drop(waiting(&cluster, 0, &format!("BLPOP {key} 0")));
     cluster.nodes[0].blocking.take_gone(id(1));
     cluster.client(1, ListenerKind::Gateway).run(&format!("RPUSH {key} a"));
+
+    assert!(cluster.nodes[1].has_locks(), "the key is held");
+    for _ in 0..2 {
+        cluster.nodes[1].maintain_waiters(0);
+        fixture::pass(Duration::from_millis(250));
+    }
+    assert!(!cluster.nodes[1].has_locks(), "the hold has expired");
     cluster
+}
+
+#[test]
+fn later_command_waits_for_woken_remote_waiter() {
+    let key = key_of(1, 3, 0);
+    let stream = format!("*1|*2|${}|{key}|*1|*2|$3|1-1|*2|$1|f|$1|v|", key.len());
+
+    for (wait, write, reply) in [
+        (format!("BLPOP {key} 0"), format!("RPUSH {key} a"), popped(&key, "a")),
+        (format!("BLPOP {} {key} 0", key_of(2, 3, 0)), format!("RPUSH {key} a"), popped(&key, "a")),
+        (format!("BLMOVE {key} {} LEFT LEFT 0", key_of(2, 3, 0)), format!("RPUSH {key} a"), "$1|a|".into()),
+        (format!("XREAD BLOCK 0 STREAMS {key} $"), format!("XADD {key} 1-1 f v"), stream),
+    ] {
+        let cluster = Cluster::new(3);
+        cluster.exchange_interests();
+        let mut waiter = waiting(&cluster, 0, &wait);
+        let mut writer = cluster.client(1, ListenerKind::Gateway);
+
+        let pipeline = format!("{write}\r\nDEL {key}\r\n");
+        let advance = writer.session.advance(&writer.node, pipeline.as_bytes(), &mut Vec::new());
+        assert!(matches!(advance.step, Step::Waiting), "{wait}: {:?}", advance.step);
+
+        cluster.exchange_interests();
+        assert_eq!(waiter.received(), reply, "{wait}");
+    }
 }
 
 #[test]
@@ -595,15 +627,18 @@ fn block_peer_command_rejects_clients_and_malformed_requests() {
 
 #[test]
 fn fragments_keep_command_and_options() {
-    for (line, indexes, fragment) in [
-        ("BLPOP a b c 1.5", vec![2], "BLPOP b 1.5"),
-        ("BZPOPMAX a b c 0", vec![1, 3], "BZPOPMAX a c 0"),
-        ("BLMPOP 0 3 a b c LEFT COUNT 9", vec![3, 4], "BLMPOP 0 2 a b LEFT COUNT 9"),
+    for (line, places, fragment) in [
+        ("BLPOP a b c 1.5", vec![1], "BLPOP b 1.5"),
+        ("BZPOPMAX a b c 0", vec![0, 2], "BZPOPMAX a c 0"),
+        ("BLMPOP 0 3 a b c LEFT COUNT 9", vec![0, 1], "BLMPOP 0 2 a b LEFT COUNT 9"),
+        ("XREAD COUNT 1 STREAMS a b c 1 2 3", vec![0, 2], "XREAD COUNT 1 STREAMS a c 1 3"),
     ] {
         let mut request = Vec::new();
         encode_request(&line.split(' ').collect::<Vec<_>>(), &mut request);
-        let args = with_request(&request, |command, args| fragment_args(command, args, &indexes)).expect("a command");
-        assert_eq!(args.join(&b' '), fragment.as_bytes(), "{line}");
+        let share = Share { owner: id(0), places };
+        let part = with_request(&request, |command, args| share.request(command, args)).expect("a command");
+        let words = with_args(&part, |args| Vec::from_iter(args.iter()).join(&b' '));
+        assert_eq!(words.as_deref(), Some(fragment.as_bytes()), "{line}");
     }
 }
 
@@ -680,6 +715,8 @@ fn woken_xreadgroup_consumes_nothing_if_it_fails() {
         cluster.exchange_interests();
 
         assert!(consumer.received().starts_with("-NOGROUP "), "at {at}");
+
+        cluster.exchange_interests();
         assert!(writer.request(&format!("XPENDING {good} g")).starts_with("*4|:0|"), "at {at}");
     }
 }

@@ -53,6 +53,7 @@ fn epoch_change_matters_only_before_an_owner_runs() {
     assert_eq!(out, b":30\r\n");
 
     let ReplyOutcome::Again(again) = late.finish(&client.node, late_replies, &mut out) else { panic!("slots moved") };
+    let ReplyOutcome::Again(again) = again.finish(&client.node, Vec::new(), &mut out) else { panic!("it has paused") };
     assert_eq!(again.sub_requests.iter().map(|sub_request| sub_request.to).collect::<Vec<_>>(), [id(2)]);
 }
 

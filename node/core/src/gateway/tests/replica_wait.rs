@@ -59,8 +59,12 @@ fn answer(client: &Caller<'_>, wait: PendingReply, term: u64) -> Option<String> 
 }
 
 fn wait(client: &mut Caller<'_>, term: u64) -> Option<String> {
-    let pending_reply = open(client, &["WAIT", "1", "0"]);
-    answer(client, pending_reply, term)
+    let mut out = Vec::new();
+
+    match client.session.advance(&client.node, b"WAIT 1 0\r\n", &mut out).step {
+        Step::Forward(pending_reply) => answer(client, *pending_reply, term),
+        _ => Some(String::from_utf8_lossy(&out).trim_end().to_string()),
+    }
 }
 
 #[test]

@@ -149,7 +149,7 @@ impl Session {
         let Some(_admitted) = node.enter_all(self.worker) else {
             return RequestOutcome::NotServing(node.scripts.busy_error());
         };
-        match gateway::flush(node, view, self.origin(row, view, begun, is_silent), &mut Vec::new()) {
+        match gateway::flush(node, self.origin(row, view, begun, is_silent)) {
             Err(why @ (WireError::NotServing | WireError::NoLease)) => RequestOutcome::NotServing(why),
             Err(error) => write_line(&error_line(&error)),
             Ok(pending_reply) => {

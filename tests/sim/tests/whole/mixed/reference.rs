@@ -95,7 +95,7 @@ impl Reference {
         };
 
         let mut metadata = Metadata::standalone(record);
-        let core = Arc::new(Node::new(config, Arc::new(metadata.clone())));
+        let core = Node::new(config, Arc::new(metadata.clone()));
         metadata.apply(&enable_events(), 0).expect("the setting is valid");
         metadata.apply(&users::create(&names), 0).expect("the rules are valid");
         core.publish(Arc::new(metadata), None);

@@ -101,7 +101,7 @@ impl Server {
             process_id: 1,
         };
 
-        let core = Arc::new(Node::new(config, Arc::new(metadata.clone())));
+        let core = Node::new(config, Arc::new(metadata.clone()));
         core.saves().stand_in_for_redis(Some(SaveSettings { interval_ms: SAVE_INTERVAL_MS, ..Default::default() }));
 
         let disk = Arc::new(BusyDisk(Mount::attach(&run.volume)));
