@@ -688,8 +688,8 @@ impl Blocked {
         };
         // Time spent blocked does not count as execution time.
         stats.record(usize::from(origin.command.id), Duration::ZERO, outcome, 1);
-        if node.slow.bounds().took.is_zero() {
-            origin.note_slow(node, &self.waiter.request.lock(), Stages::default(), false);
+        if node.is_observed(&Stages::default()) {
+            origin.finish(node, &self.waiter.request.lock(), Stages::default(), false, true);
         }
 
         if origin.is_silent {

@@ -408,8 +408,8 @@ impl PendingReply {
 
         // Settling consumes the pending reply, so first collect the data for the slow log, the tracer and the sampler.
         let stages = self.stages(node);
-        let slow = self.slow(node, &stages);
-        let args = node.tracer.is_on().then(|| self.args());
+        let is_logged = self.is_logged();
+        let mut shown = node.is_observed(&stages).then(|| self.args());
         let sampler = node.sampler.worker(origin.worker);
         let sampled = sampler.sample().map(|weight| self.sampled(node, weight));
 
@@ -452,11 +452,9 @@ impl PendingReply {
             origin.keep_outcome_unknown(out, start);
         }
 
-        if let Some(request) = slow {
-            origin.note_slow(node, &request, stages, traced.is_some());
-        }
-        if let Some(args) = args.filter(|_| out.commit_waits.is_empty()) {
-            origin.trace(node, &args, stages);
+        // A reply that waits for replicas is finished when it is released.
+        if let Some(request) = shown.take_if(|_| out.commit_waits.is_empty() || origin.is_silent) {
+            origin.finish(node, &request, stages, traced.is_some(), is_logged);
         }
         if let Some(sampled) = sampled {
             sampler.keep(sampled.on_reply(origin.command, out.get(start..).unwrap_or_default()));
@@ -467,12 +465,20 @@ impl PendingReply {
 
         if out.get(start) == Some(&b'-') && origin.hangs_up_on(&out[start..]) {
             // The error is counted, but not sent.
-            done(node, Origin { is_silent: true, ..origin }, WireFormat::Resp, stages, start, out, traced.take());
+            done(
+                node,
+                Origin { is_silent: true, ..origin },
+                WireFormat::Resp,
+                stages,
+                start,
+                out,
+                (traced.take(), None),
+            );
             return ReplyOutcome::HangUp;
         }
 
         let format = origin.convert_to_wire_format(binary.as_deref(), out, start);
-        done(node, origin, format, stages, start, out, traced.take())
+        done(node, origin, format, stages, start, out, (traced.take(), shown))
     }
 
     /// Builds a sample of the request. A split request is attributed to the first key of its first sub-request.
@@ -528,7 +534,7 @@ fn done(
     stages: Stages,
     start: usize,
     out: &mut ReplyBuffer,
-    traced: Option<Box<TracedRequest>>,
+    (traced, shown): (Option<Box<TracedRequest>>, Option<Vec<u8>>),
 ) -> ReplyOutcome {
     let stats = node.stats().worker(origin.worker);
     let failed = out.get(start) == Some(&b'-');
@@ -566,7 +572,7 @@ fn done(
     }
     ReplyOutcome::Done(
         std::mem::take(&mut out.commit_waits),
-        vec![HeldRequest { traced, format, ..origin.held(node, stages, start..out.len()) }],
+        vec![HeldRequest { traced, format, ..origin.held(node, stages, shown, start..out.len()) }],
     )
 }
 

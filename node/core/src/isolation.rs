@@ -9,13 +9,10 @@
 use crate::node::Node;
 use crate::route;
 use dcache_commands::{Command, InternalFlags, Routing, key_indexes, keys_of, written_keys};
-use dcache_keyspace::changes::Changes;
-use dcache_keyspace::events::{KeyEvent, hold_back};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::{DATABASES, Relocated};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{PartitionId, SLOTS, Slot};
-use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::locks::{Claim, Denial, Grant, Holder, KeyGuard, Lock, OnConflict};
 use dcache_state::view::View;
 
@@ -81,11 +78,6 @@ pub(crate) fn may_not_fit(view: &View, command: &'static Command, args: Args<'_>
     let needs_memory = command.may_allocate() || (command.is_write() && !command.replaces_values(args));
 
     needs_memory && (bytes > LARGE_BYTES || keys_of(command, args).any(may_refuse))
-}
-
-/// Returns whether a request that ran with undo data has left no changes.
-pub(crate) fn is_undone(result: &Result<(), WireError>) -> bool {
-    !matches!(result, Ok(()) | Err(WireError::TryAgain { .. } | WireError::NotConfirmed { .. }))
 }
 
 /// Qualifies an error which by itself would mean that the whole request has had no effect.
@@ -230,30 +222,6 @@ impl Node {
             writes.add(self, view, command, args, database);
         }
         writes.needs_round() || self.spread_of(view, command, args, database).needs_anchor()
-    }
-
-    /// Runs a request with [`crate::Replicator::all_or_nothing`], and appends its events to `events` instead of publishing
-    /// them. Changes that are undone abort no `WATCH`.
-    pub(crate) fn run_with_undo(
-        &self,
-        is_logged: bool,
-        events: &mut Vec<KeyEvent>,
-        out: &mut ReplyBuffer,
-        run: impl FnOnce(&mut ReplyBuffer) -> Result<(), WireError>,
-    ) -> Result<(), WireError> {
-        let run_whole = || hold_back(events, || self.replicator().all_or_nothing(is_logged, out, run));
-
-        // An enclosing request records the changes, and decides whether they are undone.
-        if dcache_engine::saves_undo() {
-            return run_whole();
-        }
-
-        let mut counted = Vec::new();
-        let result = Changes::record(&mut counted, run_whole);
-        if is_undone(&result) {
-            self.keyspace.changes.undo(counted.into_iter());
-        }
-        result
     }
 
     /// Announces a command. Returns `None` if another request holds one of its keys.

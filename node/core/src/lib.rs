@@ -33,6 +33,7 @@ pub mod route;
 pub mod script;
 pub mod session;
 pub mod transaction;
+mod write_scope;
 
 #[cfg(test)]
 mod tests;

@@ -7,12 +7,11 @@
 //!
 //! ```text
 //! database 0   key ─► value                                 visible to every client
-//! database 16  key ─► flags · CAS ID · state · value hash   only for non-zero flags, a special state or a client's CAS ID
+//! database 16  key ─► flags · CAS ID · state · value hash   only for non-zero flags, a special state or a stored CAS ID
 //! ```
 //!
 //! Both entries are in the same slot and change under one lock. The metadata includes a hash of its value, so it
-//! reverts to the default if a Redis client changes the value. The default CAS ID is a hash of the value. Equal values
-//! therefore have equal IDs, and `cas` succeeds only if the value still equals the one that the client read.
+//! reverts to the default if a Redis client changes the value.
 //!
 //! The `W` and `Z` flags, which select the client that recomputes a value, use the same leases as Redis clients
 //! ([`Guard::lease`](dcache_engine::Guard::lease)). If the lease holder does not store a value in time, the lease
@@ -20,6 +19,7 @@
 //!
 //! ```text
 //! memcached/binary    the opcodes and responses of the binary protocol
+//! memcached/cas       CAS IDs
 //! memcached/meta      the meta commands
 //! memcached/options   the flags of meta commands
 //! memcached/stats     `stats` and its subcommands, from the counters in `monitoring/memcached`
@@ -30,12 +30,14 @@
 //! class.
 
 pub(crate) mod binary;
+pub(crate) mod cas;
 pub(crate) mod dump;
 mod meta;
 mod options;
 pub(crate) mod stats;
 
 use crate::handlers::CommandContext;
+use crate::node::Node;
 use dcache_commands::{self as command, Categories, Command, Dispatch, Find, Flags, Handler, KeySpec, Routing};
 use dcache_engine::{Guard, NamespaceId, ValueRef};
 use dcache_keyspace::events::EventClass;
@@ -44,7 +46,7 @@ use dcache_keyspace::{refused, string_of};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::NOTES_DATABASE;
 use dcache_protocol::resp::reply::push_integer;
-use dcache_state::monitoring::memcached::{DetailOp, MemcachedCounter, MemcachedStats};
+use dcache_state::monitoring::memcached::{DetailOp, MemcachedCounter};
 use dcache_state::view::View;
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -56,6 +58,9 @@ pub(crate) const VERSION: &str = concat!("1.6.18-dcache-", env!("CARGO_PKG_VERSI
 /// Marks a command that stands for a binary request. It follows the expiry of `touch` and replaces the data length of
 /// `ms`. Text clients cannot pass it in either position.
 pub(crate) const FROM_BINARY: &str = "binary";
+
+/// Marks the `md` that stands for an oversized write, and replies nothing. To any other server, it is a hint for proxies.
+pub(crate) const TOO_LARGE_HINT: &str = "Ltoo-large";
 
 /// Maximum length of a key, in bytes.
 pub(crate) const KEY_BYTES_MAX: usize = 250;
@@ -80,20 +85,15 @@ struct ItemMeta {
 }
 
 impl ItemMeta {
-    fn plain(value: &[u8]) -> ItemMeta {
-        ItemMeta { flags: 0, id: id_of(value), state: 0 }
-    }
-
-    fn is_plain(&self, value: &[u8]) -> bool {
-        self.flags == 0 && *self == ItemMeta::plain(value)
-    }
+    /// The metadata that needs no entry. Its CAS ID stands for the default one.
+    const PLAIN: ItemMeta = ItemMeta { flags: 0, id: 0, state: 0 };
 
     fn encode(&self, value: &[u8]) -> [u8; NOTE_BYTES] {
         let mut bytes = [0; NOTE_BYTES];
         bytes[..4].copy_from_slice(&self.flags.to_le_bytes());
         bytes[4..12].copy_from_slice(&self.id.to_le_bytes());
         bytes[12] = self.state;
-        bytes[13..].copy_from_slice(&id_of(value).to_le_bytes());
+        bytes[13..].copy_from_slice(&cas::value_hash(value).to_le_bytes());
         bytes
     }
 
@@ -102,24 +102,8 @@ impl ItemMeta {
         let bytes: &[u8; NOTE_BYTES] = bytes.try_into().ok()?;
         let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|index| bytes[at + index]));
         let flags = u32::from_le_bytes(std::array::from_fn(|index| bytes[index]));
-        (number(13) == id_of(value)).then(|| ItemMeta { flags, id: number(4), state: bytes[12] })
+        (number(13) == cas::value_hash(value)).then(|| ItemMeta { flags, id: number(4), state: bytes[12] })
     }
-}
-
-/// Returns the default CAS ID of a value, which is never 0 and is the same on every node. The hash is FNV-1a over
-/// 8-byte words, with a splitmix64-style finalizer.
-fn id_of(value: &[u8]) -> u64 {
-    let (words, rest) = value.as_chunks::<8>();
-    let last = (!rest.is_empty()).then(|| rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)));
-
-    let mut hash = 0xcbf2_9ce4_8422_2325_u64 ^ value.len() as u64;
-    for word in words.iter().map(|word| u64::from_be_bytes(*word)).chain(last) {
-        hash = (hash ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        hash ^= hash >> 29;
-    }
-
-    hash = (hash ^ (hash >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    (hash ^ (hash >> 31)) >> 1 | 1
 }
 
 /// Command descriptors outside the command table: for memcached's reads, for writes that store data, and for other
@@ -225,7 +209,8 @@ pub(crate) fn run(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 /// The execution context of one request on one key.
 struct Item<'a> {
     context: dcache_keyspace::Context<'a>,
-    stats: &'a MemcachedStats,
+    node: &'a Node,
+    view: &'a View,
     /// The routing table, if any namespace allows replica reads.
     replica_view: Option<&'a View>,
     key: &'a [u8],
@@ -254,12 +239,13 @@ struct FoundItem<'a> {
 
 impl<'a> Item<'a> {
     fn new(context: &'a mut CommandContext<'_>) -> Item<'a> {
-        let stats = &context.node.memcached;
+        let node = context.node;
+        let view = context.view;
         let replica_view = context.node.replication().allows_replica_reads().then_some(context.view);
         let context = context.keys();
         let key = context.arg(1);
         let namespace = context.namespace_of(key);
-        Item { context, stats, replica_view, key, namespace }
+        Item { context, node, view, replica_view, key, namespace }
     }
 
     fn arg(&self, index: usize) -> &'a [u8] {
@@ -323,7 +309,7 @@ impl<'a> Item<'a> {
 
     fn note_at(&self, guard: &mut Guard<'_>, value: &[u8]) -> ItemMeta {
         let note = self.stored_note(guard).and_then(|bytes| ItemMeta::decode(&bytes, value));
-        note.unwrap_or_else(|| ItemMeta::plain(value))
+        note.unwrap_or(ItemMeta::PLAIN)
     }
 
     /// Returns the encoded metadata, which may belong to an earlier value.
@@ -334,11 +320,11 @@ impl<'a> Item<'a> {
     }
 
     fn count(&self, what: MemcachedCounter) {
-        self.stats.count(what);
+        self.node.memcached.count(what);
     }
 
     fn detail(&self, op: DetailOp) {
-        self.stats.detail(self.key, op);
+        self.node.memcached.detail(self.key, op);
     }
 
     /// Returns `true` if the key exists, whatever its type. This does not count as an access.
@@ -399,7 +385,7 @@ impl<'a> Item<'a> {
         event: &'static str,
     ) -> MemcachedResult {
         let now_ms = self.context.now_ms;
-        let needs_note = !note.is_plain(value) && expires_at_ms.is_none_or(|at| at > now_ms);
+        let needs_note = note != ItemMeta::PLAIN && expires_at_ms.is_none_or(|at| at > now_ms);
         let put_note = |guard: &mut Guard<'_>| {
             let bytes = note.encode(value);
             guard
@@ -453,13 +439,37 @@ impl<'a> Item<'a> {
         Ok(())
     }
 
-    /// Returns the metadata for a newly written value: the default if `flags` is 0, and otherwise `flags` with a random
-    /// CAS ID.
-    fn fresh(&self, flags: u32, value: &[u8]) -> ItemMeta {
-        match flags {
-            0 => ItemMeta::plain(value),
-            flags => ItemMeta { flags, id: self.context.keyspace.random.draw() >> 1 | 1, state: 0 },
+    /// Returns the metadata for a newly written value. It needs no entry unless it has flags, or a client may hold the
+    /// key's CAS ID.
+    fn fresh(&self, flags: u32) -> ItemMeta {
+        if flags == 0 && !self.node.cas_ids.may_be_revealed(self.hash()) { ItemMeta::PLAIN } else { self.unique(flags) }
+    }
+
+    /// Returns metadata with a new CAS ID, which stays valid if the primary changes.
+    fn unique(&self, flags: u32) -> ItemMeta {
+        ItemMeta { flags, id: self.node.cas_ids.next(&self.context), state: 0 }
+    }
+
+    fn hash(&self) -> u64 {
+        self.context.place_of(self.key).hash
+    }
+
+    /// Returns the CAS ID of an item.
+    fn id_of(&self, note: ItemMeta, value: &[u8]) -> u64 {
+        match note.id {
+            0 => cas::default_id(self.node, self.view, self.context.slot_of(self.key), value),
+            id => id,
         }
+    }
+
+    /// Returns whether `wanted` is not the CAS ID of an item.
+    fn is_outdated(&self, wanted: u64, found: &FoundItem<'_>) -> bool {
+        wanted != self.id_of(found.note, &found.value)
+    }
+
+    /// Records that the client is about to get the key's CAS ID. The caller must hold the lock, or take it next.
+    fn reveal_id(&self) {
+        self.node.cas_ids.reveal(self.hash());
     }
 
     fn get(&mut self, shows_id: bool, expiry: Option<&[u8]>) -> MemcachedResult {
@@ -508,7 +518,8 @@ impl<'a> Item<'a> {
             push_integer(number, &mut numbers);
         }
         if shows_id {
-            let id = note.map_or_else(|| id_of(value), |note| note.id);
+            self.reveal_id();
+            let id = self.id_of(note.unwrap_or(ItemMeta::PLAIN), value);
             numbers.extend_from_slice(format!(" {id}").as_bytes());
         }
 
@@ -558,7 +569,7 @@ impl<'a> Item<'a> {
             b"append" | b"prepend" => match self.find(&mut guard, false)? {
                 Some(found) => {
                     let value = joined(verb == b"append", &found.value, data)?;
-                    let note = self.fresh(found.note.flags, &value);
+                    let note = self.fresh(found.note.flags);
                     self.put(&mut guard, &value, note, found.expires_at_ms, "append")?;
                     "STORED\r\n"
                 }
@@ -577,7 +588,9 @@ impl<'a> Item<'a> {
 
                     match checked_ms {
                         Some(expires_at_ms) => {
-                            self.put(&mut guard, data, self.fresh(flags, data), expires_at_ms, "set")?;
+                            // `add` takes locks, whose holders must be able to release them after a failover.
+                            let note = if verb == b"add" { self.unique(flags) } else { self.fresh(flags) };
+                            self.put(&mut guard, data, note, expires_at_ms, "set")?;
                             "STORED\r\n"
                         }
                         None => "NOT_STORED\r\n",
@@ -597,7 +610,7 @@ impl<'a> Item<'a> {
         let Some(wanted) = wanted else { return Ok(None) };
         let (what, reply) = match self.find(guard, false)? {
             None => (MemcachedCounter::CasMisses, Some("NOT_FOUND\r\n")),
-            Some(found) if found.note.id != wanted => (MemcachedCounter::CasBadValues, Some("EXISTS\r\n")),
+            Some(found) if self.is_outdated(wanted, &found) => (MemcachedCounter::CasBadValues, Some("EXISTS\r\n")),
             Some(_) => (MemcachedCounter::CasHits, None),
         };
         self.count(what);
@@ -616,7 +629,7 @@ impl<'a> Item<'a> {
             return Ok(());
         };
         let text = sum(&found.value, by, is_less)?;
-        let note = self.fresh(found.note.flags, text.as_bytes());
+        let note = self.fresh(found.note.flags);
         self.put(&mut guard, text.as_bytes(), note, found.expires_at_ms, "incrby")?;
         drop(guard);
         self.write_line(text + "\r\n");
@@ -630,6 +643,9 @@ impl<'a> Item<'a> {
         // A binary response includes the flags and the CAS ID.
         let shows_note = is_there && self.arg(1) == FROM_BINARY.as_bytes();
         let found = if shows_note { self.find(&mut guard, false).unwrap_or(None) } else { None };
+        if shows_note {
+            self.reveal_id();
+        }
         if is_there {
             self.set_expiry(&mut guard, expires_at_ms)?;
         } else {
@@ -638,7 +654,9 @@ impl<'a> Item<'a> {
         drop(guard);
         self.count(if is_there { MemcachedCounter::TouchHits } else { MemcachedCounter::TouchMisses });
         match found {
-            Some(FoundItem { note, .. }) => self.write_line(format!("TOUCHED f{} c{}\r\n", note.flags, note.id)),
+            Some(FoundItem { note, value, .. }) => {
+                self.write_line(format!("TOUCHED f{} c{}\r\n", note.flags, self.id_of(note, &value)))
+            }
             None => self.write_line(if is_there { "TOUCHED\r\n" } else { "NOT_FOUND\r\n" }),
         }
         Ok(())

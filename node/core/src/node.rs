@@ -5,6 +5,7 @@ mod clocks;
 mod compression;
 mod delayed_flush;
 pub mod files;
+mod finish;
 pub mod key_moves;
 pub mod maxmemory;
 mod observe;
@@ -24,8 +25,10 @@ mod usage;
 mod users;
 
 pub use busy::{BUSY_TIMEOUT, BusyNodes};
+pub(crate) use finish::Finished;
 pub use stats::PartitionStats;
 
+use crate::memcached::cas::CasIds;
 use crate::round::Rounds;
 use crate::{blocking, script};
 use dcache_cluster::metadata::Metadata;
@@ -96,6 +99,7 @@ pub struct Node {
     busy_nodes: BusyNodes,
     pub(crate) interests: Interests,
     pub(crate) memcached: MemcachedStats,
+    pub(crate) cas_ids: CasIds,
     pub(crate) delayed_flush: DelayedFlush,
     pub(crate) blocking: Arc<blocking::Waiters>,
     pub(crate) pause: PauseState,
@@ -217,6 +221,7 @@ impl Node {
             busy_nodes: BusyNodes::new(config.id, config.clock),
             interests,
             memcached: MemcachedStats::default(),
+            cas_ids: CasIds::default(),
             delayed_flush: DelayedFlush::default(),
             blocking: Arc::new(blocking::Waiters::new(client_memory.buffer_limit())),
             pause,
@@ -300,6 +305,7 @@ impl Node {
         self.upkeep.published(&before, &next, now);
         self.notifier().interests_of_view(&before, &next);
         self.blocking.follow(&before, &next);
+        self.pause.follow(&next);
         self.follow_users(&before, &next);
         self.act_on_settings(before.metadata.settings.values(), next.metadata.settings.values());
         self.invalidator().follow_members(&next);

@@ -14,6 +14,7 @@ pub(crate) mod atomic;
 mod calls;
 pub(crate) mod compose;
 pub(crate) mod coordinator;
+mod event_order;
 mod inquiry;
 pub(crate) mod participant;
 pub(crate) mod pipeline;

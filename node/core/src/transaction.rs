@@ -20,11 +20,13 @@
 mod footprint;
 mod place;
 mod run;
+mod scripts;
 pub(crate) mod steps;
 
 pub(crate) use footprint::Footprint;
 pub(crate) use place::{RequestPlace, TransactionPlace, place_of, place_requests, samples_cluster};
 pub(crate) use run::{LocalTransaction, QueuedRequest};
+pub(crate) use scripts::resolve_scripts;
 
 use crate::node::Node;
 use dcache_commands::{
@@ -62,6 +64,8 @@ pub(crate) struct Transaction {
     bytes: usize,
     /// Whether every request involves only the owner of its one key.
     pub is_plain: bool,
+    /// Whether a queued request changes the function libraries.
+    pub changes_functions: bool,
     /// The database chosen by the last queued `SELECT`, in which subsequently queued requests will run.
     pub selected: Option<u16>,
     pub watched: Watched,
@@ -77,6 +81,7 @@ impl Transaction {
             requests: Vec::new(),
             bytes: 0,
             is_plain: true,
+            changes_functions: false,
             selected: None,
             watched: Watched::default(),
             charge,

@@ -195,6 +195,11 @@ pub trait Journal: Send + Sync + Debug {
         None
     }
 
+    /// Reports that an entry of `slot` is about to be removed, because its deadline `at_ms` has passed.
+    fn expired(&self, slot: u16, at_ms: u64) {
+        let _ = (slot, at_ms);
+    }
+
     /// Returns how far the frozen clocks of the requests that hold `slot` may be behind, in milliseconds. Background
     /// expiry in the slot is delayed by that much. Called under the stripe lock, like [`Journal::is_held`].
     fn clock_lag_ms(&self, slot: u16) -> u64 {

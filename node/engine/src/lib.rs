@@ -637,6 +637,11 @@ impl Engine {
         self.budget.arena().set_outside_bytes(bytes);
     }
 
+    /// Returns the memory that is available without eviction.
+    pub fn free_bytes(&self) -> u64 {
+        self.budget.arena().free_bytes()
+    }
+
     /// Returns the upper bound of [`Engine::used_bytes`].
     pub fn limit_bytes(&self) -> u64 {
         self.budget.arena().limit_bytes()

@@ -10,7 +10,8 @@
 //! A scan that takes longer than the time between two changes of primary would restart forever. Its pages therefore
 //! grow after the first few restarts, until one page covers the whole slot or collection.
 //!
-//! Order IDs are random, so one pair of engines in 65,535 cannot tell their positions apart.
+//! An engine's own order ID is random, so two engines can have the same. Clients therefore get an ID that is derived
+//! from the partition's term, which no two primaries share.
 
 const ORDER_ID_BITS: u32 = 16;
 const RESTART_BITS: u32 = 3;
@@ -68,6 +69,15 @@ impl Position {
             return self;
         }
         Position { offset: 0, restarts: (self.restarts + 1).min(RESTARTS_MAX), order_id }
+    }
+
+    /// Returns the same position, with the order that has the ID `from` named `to`. Other orders get another ID.
+    pub fn rename_order(self, from: u16, to: u16) -> Position {
+        match self.order_id {
+            _ if self.offset == 0 => self,
+            id if id == from => Position { order_id: to, ..self },
+            _ => Position { order_id: !to, ..self },
+        }
     }
 
     /// Returns the position at `offset` in the same order. Offset 0 is the start.

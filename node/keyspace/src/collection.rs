@@ -12,6 +12,7 @@ use crate::events::EventClass;
 use crate::glob::{self, Case};
 use crate::number::{Extended, TEXT_BYTES_MAX, parse_integer};
 use crate::tag::NewTags;
+use dcache_engine::Position;
 use dcache_engine::{
     Edit, Guard, HashRef, Kind, ListRef, NamespaceId, ScannedElement, SetRef, SortedSetRef, Unedited, Value, ValueRef,
 };
@@ -402,15 +403,16 @@ impl<'a> ScanOptions<'a> {
     }
 
     /// Runs one scan `step`, and replies with the next cursor and the matching elements.
-    pub fn reply(
-        &self,
-        reply: &mut Reply<'_>,
-        step: impl FnOnce(&ScanOptions<'a>, &mut dyn FnMut(ScannedElement<'_>)) -> u64,
-    ) {
+    pub fn reply(&self, context: &mut Context<'_>, step: impl FnOnce(u64, &mut dyn FnMut(ScannedElement<'_>)) -> u64) {
+        let shown_order = context.order_id(context.slot_of(context.arg(1)).number());
+        let own_order = context.keyspace.engine.order_id();
+        let start = Position::from_bits(self.cursor).rename_order(shown_order, own_order);
+
+        let reply = &mut context.reply;
         let mut found = Vec::new();
         let mut count = 0;
         let mut items = Reply::new(&mut found, reply.version());
-        let next = step(self, &mut |met| {
+        let next = step(start.to_bits(), &mut |met| {
             let (ScannedElement::Field(key, _) | ScannedElement::Member(key) | ScannedElement::Scored(key, _)) = met;
             if self.pattern.is_some_and(|pattern| !glob::matches(pattern, key, Case::Sensitive)) {
                 return;
@@ -432,6 +434,7 @@ impl<'a> ScanOptions<'a> {
                 ScannedElement::Field(..) | ScannedElement::Member(_) => {}
             }
         });
+        let next = Position::from_bits(next).rename_order(own_order, shown_order).to_bits();
 
         reply.array(2);
         reply.bulk_display(&next);

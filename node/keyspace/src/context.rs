@@ -24,6 +24,9 @@ pub trait Slots {
 
     /// Returns whether this node serves every slot.
     fn are_all_mine(&self) -> bool;
+
+    /// Returns the term in which this node is the primary of `slot`, or `None` if it is not or belongs to no cluster.
+    fn term_of(&self, slot: Slot) -> Option<u64>;
 }
 
 /// The ACL restrictions of a client on database-wide commands.
@@ -436,6 +439,14 @@ impl<'a> Context<'a> {
     /// Returns whether this node serves `slot`. The engine may still hold entries of slots that the node has lost.
     pub fn is_mine(&self, slot: u16) -> bool {
         Slot::new(slot).is_some_and(|slot| self.slots.is_mine(slot))
+    }
+
+    /// Returns the ID by which a scan cursor names the order of the entries in `slot`. It changes with each primary.
+    pub(crate) fn order_id(&self, slot: u16) -> u16 {
+        match Slot::new(slot).and_then(|slot| self.slots.term_of(slot)) {
+            Some(term) => (term % u64::from(u16::MAX)) as u16 + 1,
+            None => self.keyspace.engine.order_id(),
+        }
     }
 
     /// Returns the expiry of a write. Uses the namespace's default TTL if none is requested, caps it at the maximum

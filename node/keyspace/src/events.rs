@@ -6,6 +6,7 @@
 //!
 //! The same events drive invalidation for client-side caching.
 
+use crate::deliveries::Deliveries;
 use parking_lot::Mutex;
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
@@ -159,6 +160,8 @@ pub struct Events {
     wanted: AtomicU32,
     has_lost: AtomicBool,
     waiting: Mutex<Vec<KeyEvent>>,
+    /// The events that have been sent to other nodes.
+    pub deliveries: Deliveries,
 }
 
 impl Events {

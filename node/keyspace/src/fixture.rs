@@ -29,6 +29,10 @@ impl Slots for All {
         true
     }
 
+    fn term_of(&self, _: Slot) -> Option<u64> {
+        None
+    }
+
     fn are_all_mine(&self) -> bool {
         true
     }

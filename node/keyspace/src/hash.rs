@@ -258,7 +258,7 @@ pub fn hscan(context: &mut Context<'_>) -> Result<(), WireError> {
     let hash = context.hash(&mut guard, key)?;
 
     let walk = if hash.is_some() { walk.with_options(context.args, true)? } else { walk };
-    walk.reply(&mut context.reply, |walk, visit| hash.map_or(0, |hash| hash.walk(walk.cursor, walk.count, visit)));
+    walk.reply(context, |cursor, visit| hash.map_or(0, |hash| hash.walk(cursor, walk.count, visit)));
     Ok(())
 }
 

@@ -29,6 +29,13 @@ pub const REMOVE: &str = "dcache.remove";
 /// The name of [`crate::stream::read::probe`].
 pub const XPROBE: &str = "dcache.xprobe";
 
+/// A value that takes more than this fraction of a node's memory leaves the node only if it needs no eviction.
+const TRANSFER_SHARE: u64 = 16;
+
+/// Number of copies of a value that a node can hold during a transfer: the new value, the undo data, and the payload in a
+/// request and in the replication log.
+const TRANSFER_COPIES: u64 = 4;
+
 /// The events that [`write()`] can emit.
 const EVENTS: [(&str, EventClass); 17] = [
     ("new", EventClass::NEW),
@@ -98,6 +105,24 @@ pub fn write(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Fails if the transfer of a value to another node would evict many other keys. Nodes are about equally full, so this
+/// node's free memory stands for that of the others.
+fn check_transfer(context: &Context<'_>) -> Result<(), WireError> {
+    let key = context.arg(1);
+    let bytes = context.lock(key).peek(context.database, key, context.now_ms).map_or(0, |entry| entry.charged_bytes());
+
+    let engine = &context.keyspace.engine;
+    if bytes <= engine.limit_bytes() / TRANSFER_SHARE || bytes * TRANSFER_COPIES <= engine.free_bytes() {
+        return Ok(());
+    }
+
+    Err(WireError::Other(format!(
+        "OOM a value of {} MiB does not fit while it is copied to another node, and nothing was changed: give the keys \
+                 the same hash tag, so that they are on one node",
+        bytes.div_ceil(1 << 20)
+    )))
+}
+
 fn event_named(name: &[u8]) -> Option<(&'static str, EventClass)> {
     EVENTS.into_iter().find(|(known, _)| known.as_bytes() == name)
 }
@@ -109,7 +134,7 @@ fn run_wrapped(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireErr
     context.only_reads = false;
 
     match context.arg(0) {
-        b"DUMP" => dump::dump(context),
+        b"DUMP" => check_transfer(context).and_then(|()| dump::dump(context)),
         b"EXISTS" => key::exists(context),
         b"PEXPIRETIME" => key::pexpiretime(context),
         b"LINDEX" => list::lindex(context),

@@ -24,6 +24,7 @@ pub mod blocking;
 pub mod changes;
 pub mod collection;
 mod context;
+pub mod deliveries;
 pub mod dump;
 pub mod events;
 mod fills;

@@ -80,7 +80,7 @@ impl Cursor {
 pub fn scan(context: &mut Context<'_>, cursor: Cursor, end_slot: u16) -> Result<Cursor, WireError> {
     let options = Options::parse(context)?;
     let keyspace = context.keyspace;
-    let position = cursor.position.resume_in(keyspace.engine.order_id());
+    let position = cursor.position.resume_in(context.order_id(cursor.slot));
 
     // An enlarged page only has to finish its slot.
     let count = position.page_size(options.count);
@@ -96,7 +96,7 @@ pub fn scan(context: &mut Context<'_>, cursor: Cursor, end_slot: u16) -> Result<
     } else if slot == cursor.slot {
         Cursor { slot, position: position.advance_to(offset) }
     } else {
-        Cursor { slot, position: Position::default().resume_in(keyspace.engine.order_id()).advance_to(offset) }
+        Cursor { slot, position: Position::default().resume_in(context.order_id(slot)).advance_to(offset) }
     };
 
     write_page(context, next.encode(), &keys);

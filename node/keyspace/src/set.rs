@@ -89,7 +89,7 @@ pub fn sscan(context: &mut Context<'_>) -> Result<(), WireError> {
     let set = context.set(&mut guard, key)?;
 
     let walk = if set.is_some() { walk.with_options(context.args, false)? } else { walk };
-    walk.reply(&mut context.reply, |walk, visit| set.map_or(0, |set| set.walk(walk.cursor, walk.count, visit)));
+    walk.reply(context, |cursor, visit| set.map_or(0, |set| set.walk(cursor, walk.count, visit)));
     Ok(())
 }
 

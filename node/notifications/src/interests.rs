@@ -24,9 +24,11 @@
 //! | `peer.rs`, `queue.rs`, `contact.rs` | hold the state for one peer |
 //! | `delivery.rs` | routes notifications to local clients and to the queues |
 //! | `sending.rs`, `receiving.rs` | build and serve the requests |
+//! | `awaited_events.rs` | holds the replies to writes until their events have arrived |
 //! | `losses.rs` | decides when listeners may have missed something |
 //! | `redirect.rs` | passes invalidations on to clients of other nodes |
 
+mod awaited_events;
 mod contact;
 mod delivery;
 mod interest;
@@ -36,6 +38,8 @@ mod queue;
 mod receiving;
 mod redirect;
 mod sending;
+
+pub use awaited_events::EVENT_TIMEOUT;
 
 use super::Notifier;
 use crate::pubsub::{SubscriptionChange, Subscriptions, confirmation};
@@ -113,7 +117,10 @@ impl Interests {
 
     /// Returns `true` if a reply waits for a peer.
     pub fn is_awaited(&self) -> bool {
-        self.peers.lock().values().any(|peer| !peer.unconfirmed.is_empty() || peer.queue.awaited_since().is_some())
+        let is_awaited = |peer: &Peer| {
+            !peer.unconfirmed.is_empty() || peer.queue.awaited_since().is_some() || peer.awaited_events.has_any()
+        };
+        self.peers.lock().values().any(is_awaited)
     }
 
     /// Wakes the task that sends requests to peers.

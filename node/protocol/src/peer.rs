@@ -530,7 +530,7 @@ mod tests {
         let names = PeerCommand::ALL.map(|command| String::from_utf8_lossy(command.word()));
         assert_eq!(
             names.join(" "),
-            "dcache.acts dcache.block dcache.copies dcache.exec dcache.mark dcache.marks dcache.markvia \
+            "dcache.acts dcache.block dcache.poll dcache.copies dcache.exec dcache.mark dcache.marks dcache.markvia \
              dcache.memcached dcache.script dcache.talk dcache.watch dcache.read dcache.sync"
         );
 

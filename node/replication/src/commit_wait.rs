@@ -9,6 +9,9 @@ use dcache_state::clients::Wake;
 use dcache_state::clients::wire_format::WireFormat;
 use dcache_state::monitoring::held::HeldRequest;
 
+/// The partition ID in a wait for keyspace events to reach other nodes. No real partition has it.
+pub(super) const EVENTS: PartitionId = PartitionId(u16::MAX - 2);
+
 /// A reply's dependency on a log entry, which must be committed before the reply is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommitWait {
@@ -26,6 +29,22 @@ pub struct CommitWait {
     pub is_read: bool,
     /// `true` if the connection must close, instead of sending an error, if the entry is not confirmed.
     pub hangs_up: bool,
+}
+
+impl CommitWait {
+    /// Returns whether the reply only waits for its keyspace events. Such a wait cannot fail.
+    pub fn is_for_events(&self) -> bool {
+        self.partition == EVENTS
+    }
+}
+
+impl Replication {
+    /// Returns a wait for the keyspace events that have been published so far, if other nodes lack some.
+    #[inline]
+    pub fn wait_for_events(&self) -> Option<CommitWait> {
+        let seq = self.events.deliveries.pending()?;
+        Some(CommitWait { partition: EVENTS, term: 0, seq, start: 0, end: 0, is_read: false, hangs_up: false })
+    }
 }
 
 /// The state of a [`CommitWait`].
@@ -147,7 +166,7 @@ impl HeldReplies {
     /// Replaces all unresolved replies with a `TIMEOUT` error. Called when the wait has taken too long.
     pub fn give_up(&mut self) {
         while let Some(wait) = self.commit_waits.get(self.settled).copied() {
-            self.replace(wait);
+            if wait.is_for_events() { self.settled += 1 } else { self.replace(wait) }
         }
     }
 

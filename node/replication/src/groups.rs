@@ -6,10 +6,8 @@
 //! An open group delays everything else in its partition, so its request must not wait for another. A request that has
 //! to, or that is refused a group, logs its undo data instead (`undo.rs`).
 
-use super::reply_buffer::ReplyBuffer;
-use super::{Replication, Replicator};
+use super::Replication;
 use dcache_protocol::PartitionId;
-use dcache_protocol::error::WireError;
 
 /// Number of held entries from which no further request joins them. Otherwise, requests that keep overlapping would
 /// stop the partition's replication.
@@ -64,21 +62,5 @@ impl Replication {
             partition.raise(&partition.is_busy);
             self.note_changed(group.partition, partition);
         }
-    }
-}
-
-impl Replicator<'_> {
-    /// Runs changes in one partition, of which a failover keeps all or none. `run` must not wait.
-    pub fn as_group(
-        &self,
-        partition: PartitionId,
-        out: &mut ReplyBuffer,
-        run: impl FnOnce(&mut ReplyBuffer) -> Result<(), WireError>,
-    ) -> Result<(), WireError> {
-        let Some(group) = self.replication.open_group(partition) else { return self.all_or_nothing(true, out, run) };
-
-        let result = run(out);
-        self.replication.close_group(group);
-        result
     }
 }

@@ -77,6 +77,10 @@ impl Journal for Replication {
         self.add_to_dump(entry);
     }
 
+    fn expired(&self, slot: u16, at_ms: u64) {
+        self.expiries.note(slot, at_ms);
+    }
+
     fn clock_lag_ms(&self, slot: u16) -> u64 {
         if !self.locks.are_used_in(slot) {
             return 0;

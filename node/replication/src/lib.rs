@@ -87,6 +87,8 @@ pub use wire::decode as decode_frame;
 
 use bytes::BytesMut;
 use clean::CleanSlots;
+use commit::clock::Expiries;
+use commit_wait::EVENTS;
 use commit_wait::{CommitState, CommitWait};
 use dcache_cluster::failover::Change as Proposal;
 use dcache_cluster::failover::Member;
@@ -212,6 +214,8 @@ pub struct Replication {
     persistence_hook: PersistenceHookSlot,
     /// The writes that the persistence hook has queued.
     pub disk_writes: DiskWrites,
+    /// The deadlines of the entries that have expired most recently.
+    pub expiries: Expiries,
     /// The partitions that have accepted no write since they were loaded from a complete file.
     pub clean: CleanSlots,
     /// The changes that are on their way to the write log on disk.
@@ -343,6 +347,7 @@ impl Replication {
             split: split::SplitPause::default(),
             persistence_hook: PersistenceHookSlot::default(),
             disk_writes: DiskWrites::default(),
+            expiries: Expiries::default(),
             clean: CleanSlots::default(),
             write_log: WriteLog::default(),
             frozen_keys: dump::FrozenKeys::default(),
@@ -721,6 +726,8 @@ impl Replication {
         match wait.partition {
             DISK => return self.disk_writes.state(wait),
             LOG => return self.write_log.state(wait),
+            EVENTS if self.events.deliveries.is_settled(wait.seq) => return CommitState::Ready,
+            EVENTS => return CommitState::Waiting(wait.seq),
             _ => {}
         }
 
@@ -752,6 +759,7 @@ impl Replication {
         match wait.partition {
             DISK => return self.disk_writes.wait_for(wait, wake),
             LOG => return self.write_log.wait_for(wait, wake),
+            EVENTS => return self.events.deliveries.wait_for(wait.seq, wake),
             _ => {}
         }
 

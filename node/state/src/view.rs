@@ -565,6 +565,10 @@ impl Slots for View {
         View::is_mine(self, slot)
     }
 
+    fn term_of(&self, slot: Slot) -> Option<u64> {
+        (self.metadata.is_formed() && self.is_mine(slot)).then(|| self.metadata.of_slot(slot).term)
+    }
+
     fn are_all_mine(&self) -> bool {
         self.owns_everything
     }

@@ -149,7 +149,7 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
     }
 
     if let ReplyOutcome::Done(commit_waits, held) =
-        super::done(node, origin, WireFormat::Resp, Stages::default(), 0, &mut out, None)
+        super::done(node, origin, WireFormat::Resp, Stages::default(), 0, &mut out, (None, None))
     {
         node.on_requests_completed(held);
         out.commit_waits = commit_waits;

@@ -3,7 +3,8 @@
 
 use super::{Origin, PendingReply, ReplyPlan, own_request};
 use crate::job::Job;
-use crate::node::Node;
+use crate::node::{Finished, Node};
+use crate::round::compose::encoded;
 use crate::transaction;
 use dcache_commands::{Flags, Routing, keys_of};
 use dcache_protocol::peer::ServedTimes;
@@ -12,7 +13,7 @@ use dcache_protocol::resp::value::encode_request;
 use dcache_state::clients::traced::TracedRequest;
 use dcache_state::clients::wire_format::WireFormat;
 use dcache_state::monitoring::held::HeldRequest;
-use dcache_state::monitoring::slow::Measurement;
+use dcache_state::monitoring::held::kept_request;
 use dcache_state::monitoring::stages::Stages;
 use std::time::Duration;
 
@@ -45,13 +46,19 @@ impl PendingReply {
         Stages { queue: stages.queue + self.origin.queue, ..stages }
     }
 
-    /// Returns the encoded request for tracing: the whole request if it was forwarded unchanged, and otherwise the
+    /// Returns the encoded request to show: the whole request if it was forwarded unchanged, and otherwise the
     /// command name with any remote keys of a split.
     #[cold]
     pub(super) fn args(&self) -> Vec<u8> {
         if let Some(job) = self.round() {
             return job.request().bytes.clone();
         }
+        if let ReplyPlan::Coroutine(coroutine) = &self.plan
+            && let Some(request) = &coroutine.peers.traits.request
+        {
+            return request.to_vec();
+        }
+
         let first = self.sub_requests.first().map(|sub_request| sub_request.request.clone()).unwrap_or_default();
         let is_exec = std::ptr::eq(self.origin.command, &*transaction::ROW);
         if matches!(self.plan, ReplyPlan::Whole) && !first.is_empty() && !is_exec && !self.origin.is_memcached {
@@ -70,36 +77,26 @@ impl PendingReply {
         request
     }
 
-    /// Returns the client's request if it was forwarded unchanged and reached the slow log threshold.
-    pub(super) fn slow(&self, node: &Node, stages: &Stages) -> Option<Vec<u8>> {
-        if self.round().is_some() {
-            return (stages.total() >= node.slow.bounds().took).then(|| self.args());
+    /// Returns whether the slow log may show the request. A transaction is forwarded in an encoding that the client never
+    /// sent, and a script is logged where it runs.
+    pub(super) fn is_logged(&self) -> bool {
+        match &self.plan {
+            ReplyPlan::Coroutine(coroutine) => coroutine.peers.traits.request.is_some(),
+            ReplyPlan::Whole => !std::ptr::eq(self.origin.command, &*transaction::ROW),
+            _ => self.round().is_some(),
         }
-        if let ReplyPlan::Coroutine(coroutine) = &self.plan {
-            let request = coroutine.peers.traits.request.as_deref();
-            return request.filter(|_| stages.total() >= node.slow.bounds().took).map(<[u8]>::to_vec);
-        }
-
-        // A transaction is forwarded in an internal encoding that the client never sent.
-        let is_clients =
-            matches!(self.plan, ReplyPlan::Whole) && !std::ptr::eq(self.origin.command, &*transaction::ROW);
-        let is_slow = is_clients && stages.total() >= node.slow.bounds().took;
-        is_slow.then(|| Some(self.sub_requests.first()?.request.clone()))?
     }
 }
 
 impl Origin {
-    /// Records the request in this node's slow log, including the round trip to the owner.
+    /// Calls [`Node::finish`] for the encoded `request`. Its time includes the round trip to the owner.
     #[cold]
-    pub(crate) fn note_slow(&self, node: &Node, request: &[u8], stages: Stages, is_traced: bool) {
-        node.note_spike(self.command, stages.total());
-        let Some(client) = self.client(node) else { return };
+    pub(crate) fn finish(&self, node: &Node, request: &[u8], stages: Stages, has_span: bool, is_logged: bool) {
+        let client = self.client(node);
         let mut parser = Parser::new(Limits::default());
-        let args = own_request(&mut parser, request);
-        match is_traced {
-            true => _ = node.log_slow(&client, self.command, args, Measurement::Took(stages)),
-            false => node.note_slow(&client, self.command, args, stages),
-        }
+        let finished = Finished::new(client.as_deref(), self.command, own_request(&mut parser, request), stages);
+
+        node.finish(Finished { has_span, is_logged, ..finished });
     }
 
     /// Takes the trace span that was stored in the client while its blocking command waited for keys, if there is one.
@@ -108,18 +105,16 @@ impl Origin {
         if may_have { self.client(node)?.traced.lock().take() } else { None }
     }
 
-    #[cold]
-    pub(super) fn trace(&self, node: &Node, request: &[u8], stages: Stages) {
-        let Some(client) = self.client(node) else { return };
-        let mut parser = Parser::new(Limits::default());
-        node.trace(&client, self.command, own_request(&mut parser, request), stages);
-    }
-
-    /// Builds the record used to time a request whose reply now waits for replicas. Only the command name is kept,
-    /// because the arguments are no longer available.
-    pub(super) fn held(&self, node: &Node, stages: Stages, replies: std::ops::Range<usize>) -> HeldRequest {
-        let mut request = Vec::new();
-        encode_request(&[self.command.name.as_bytes()], &mut request);
+    /// Builds the record used to time a request whose reply now waits for replicas. If its encoded form is not `shown`,
+    /// only the command name is kept.
+    pub(super) fn held(
+        &self,
+        node: &Node,
+        stages: Stages,
+        shown: Option<Vec<u8>>,
+        replies: std::ops::Range<usize>,
+    ) -> HeldRequest {
+        let request = shown.map_or_else(|| encoded(&[self.command.name.as_bytes()]), |shown| kept_request(&shown));
         HeldRequest {
             command: self.command,
             worker: self.worker,

@@ -225,15 +225,10 @@ pub fn client_pause(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let timeout = u64::try_from(timeout).map_err(|_| other("ERR timeout is negative"))?;
     let node = context.node;
     let until = node.now() + Duration::from_millis(timeout).min(PAUSE_MAX);
-    let mut pause = node.pause.current.lock();
-    // If a pause is already active, keep the later deadline and the stricter mode.
-    let before = pause.filter(|pause| pause.until > node.now());
-    *pause = Some(Pause {
-        until: before.map_or(until, |before| before.until.max(until)),
-        is_for_all: is_for_all || before.is_some_and(|before| before.is_for_all),
-    });
-    drop(pause);
-    node.keyspace.events.set(WatchReason::PAUSED, true);
+
+    // The ID of the client names the node that it is connected to.
+    let origin = node.notifier().remote_target(context.view, context.client.context.client);
+    node.pause.add(origin.map(|client| (client.node, client.process)), Pause { until, is_for_all });
 
     context.reply.ok();
     ask_other_nodes(context, ReplyPolicy::Confirmed);

@@ -131,7 +131,7 @@ fn clients_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     lines.add("pubsub_clients", count(&|client| client.is_subscriber()));
     lines.add("clients_in_timeout_table", count(&|client| client.is_blocked_with_timeout.load(Relaxed)));
     let now = context.node.now();
-    let pause = context.node.pause.current.lock().filter(|pause| pause.until > now);
+    let pause = context.node.pause.current();
     lines.add("paused_reason", pause.map_or("none", |_| "client_pause"));
     lines.add("paused_actions", pause.map_or("none", |pause| if pause.is_for_all { "all" } else { "write" }));
     lines.add("paused_timeout_milliseconds", pause.map_or(0, |pause| (pause.until - now).as_millis()));

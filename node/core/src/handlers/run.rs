@@ -10,8 +10,9 @@
 
 use super::{CommandContext, dispatch};
 use crate::handlers::ClientState;
-use crate::isolation::{check_pin_fence, is_refusal};
+use crate::isolation::check_pin_fence;
 use crate::node::Node;
+use crate::write_scope::{Undo, WriteScope};
 use dcache_commands::{Command, Dispatch, InternalFlags, Routing, keys_of, written_keys};
 use dcache_engine::Overdraft;
 use dcache_keyspace::KeyPlace;
@@ -162,10 +163,15 @@ impl<'a> Invocation<'a> {
             node.stats().worker(worker).record_partition(view.partition_of(place.slot).index());
         }
 
+        let start = out.len();
         let result = match node.replication().write_log.is_in_use() {
             true => self.run_with_log(client, out),
             false => self.run_command(client, out),
         };
+
+        if node.keyspace.events.has_subscribers() && self.command.is_write() && !dcache_engine::saves_undo() {
+            out.hold_until(start, node.replication().wait_for_events());
+        }
 
         node.blocking.queue_wakeups(self.command, self.args, &mut client.ready);
         result
@@ -180,7 +186,7 @@ impl<'a> Invocation<'a> {
     fn run_command(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
         match self.writes_one_entry() {
             true => self.run_checked(client, out),
-            false => self.site.node.replication().write_log.as_mini_transaction(|| self.run_several(client, out)),
+            false => self.run_several(client, out),
         }
     }
 
@@ -195,7 +201,7 @@ impl<'a> Invocation<'a> {
         match command.dispatch {
             Dispatch::Keys(_) => self.run_command(client, out)?,
             // A memcached command writes an item and its metadata.
-            Dispatch::Node(_) => replication.write_log.as_mini_transaction(|| self.run_command(client, out))?,
+            Dispatch::Node(_) => WriteScope::default().run(node, out, |out| self.run_command(client, out))?,
         }
 
         if replication.write_log.is_on() {
@@ -226,11 +232,10 @@ impl<'a> Invocation<'a> {
             self.prefetch_keys();
         }
 
+        let mut run = || self.scope().run(self.site.node, out, |out| self.run_checked(client, out));
+
         // As in Redis, consumers can drain a stream on a full node, although their pending entries need memory.
-        if self.command.name == "xreadgroup" {
-            return Overdraft::Small.allow(|| self.run_whole(client, out));
-        }
-        self.run_whole(client, out)
+        if self.command.name == "xreadgroup" { Overdraft::Small.allow(run) } else { run() }
     }
 
     fn prefetch_keys(&self) {
@@ -244,41 +249,26 @@ impl<'a> Invocation<'a> {
         node.engine().prefetch(&places);
     }
 
-    /// Runs a command that may write several entries, so that neither a failover nor a refusal keeps only some of them.
-    /// A transaction or script does that for all of its commands.
-    fn run_whole(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
+    /// Returns the scope of a command that may write several entries, in which neither a failover nor a refusal keeps only
+    /// some of them. A transaction or script has one for all of its commands.
+    fn scope(&self) -> WriteScope {
         let CallSite { node, view, .. } = self.site;
         let Some(place) = self.place.filter(|_| self.mode == RunMode::Standalone && self.command.is_write()) else {
-            return self.run_checked(client, out);
+            return WriteScope::default();
         };
 
         // Redis never refuses the other two.
         let needs_memory = || self.command.may_allocate() || matches!(self.command.name, "smove" | "xreadgroup");
         let may_be_refused =
             view.may_refuse_writes() && needs_memory() && written_keys(self.command, self.args).nth(1).is_some();
-        let mut run = |out: &mut ReplyBuffer| match may_be_refused {
-            true => self.run_with_undo(client, out),
-            false => self.run_checked(client, out),
+
+        let undo = match may_be_refused {
+            false => Undo::None,
+            true if node.spread_of(view, self.command, self.args, self.database).strong.is_some() => Undo::Logged,
+            true => Undo::Local,
         };
-
-        match view.has_replicas() {
-            true => node.replicator().as_group(view.partition_of(place.slot), out, run),
-            false => run(out),
-        }
-    }
-
-    fn run_with_undo(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
-        let CallSite { node, view, .. } = self.site;
-        let is_strong = node.spread_of(view, self.command, self.args, self.database).strong.is_some();
-
-        let mut events = Vec::new();
-        let run = |out: &mut ReplyBuffer| self.run_checked(client, out);
-        let result = node.run_with_undo(is_strong, &mut events, out, run);
-
-        if !result.as_ref().is_err_and(is_refusal) {
-            node.notifier().publish_held_events(events.into_iter());
-        }
-        result
+        let group = view.has_replicas().then(|| view.partition_of(place.slot));
+        WriteScope { group, undo, is_committed: false }
     }
 
     fn run_guarded(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
@@ -287,7 +277,8 @@ impl<'a> Invocation<'a> {
         let mut begun = StrongKeys::default();
         guarded.begin(&mut begun)?;
         if begun.count() > 1 && command.is_write() && !dcache_engine::saves_undo() {
-            return node.replicator().all_or_nothing(true, out, |out| self.run_guarded(client, out));
+            let scope = WriteScope { undo: Undo::Logged, ..WriteScope::default() };
+            return scope.run(node, out, |out| self.run_guarded(client, out));
         }
 
         let start = out.len();

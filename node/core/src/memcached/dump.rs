@@ -3,6 +3,7 @@
 //! A node lists only the keys that it serves, so a tool that queries every node sees each key once. The scan runs in
 //! steps, and other clients are served in between.
 
+use super::cas;
 use super::{ItemMeta, NOTES_DATABASE};
 use crate::node::Node;
 use dcache_protocol::Slot;
@@ -113,13 +114,15 @@ fn show_meta(node: &Node, entry: &DumpedEntry, now_ms: u64, out: &mut Vec<u8>) {
     let note = guard.peek_held(NOTES_DATABASE, &entry.key, now_ms);
     let note = note.and_then(|note| ItemMeta::decode(note.value().as_string()?, &value));
     drop(guard);
-    let note = note.unwrap_or_else(|| ItemMeta::plain(&value));
+    let view = node.view();
+    let default_id = || cas::default_id(node, &view, view.slot_in(0, &entry.key), &value);
+    let id = note.map(|note| note.id).filter(|id| *id != 0).unwrap_or_else(default_id);
     let expires_at = entry.expires_at_ms.map_or("-1".into(), |at| (at / 1000).to_string());
     let line = format!(
         "key={} exp={expires_at} la={} cas={} fetch={} cls=1 size={bytes}\n",
         encoded(&entry.key),
         now_ms.saturating_sub(idle_ms) / 1000,
-        note.id,
+        id,
         if is_used { "yes" } else { "no" },
     );
     out.extend_from_slice(line.as_bytes());

@@ -9,7 +9,12 @@ impl<'a> Item<'a> {
     fn options(&self, first: usize, ends_before: usize, shows: &[u8]) -> MemcachedResult<MetaOptions<'a>> {
         let args = self.context.args.iter().skip(3 + first);
         let count = self.context.args.len().saturating_sub(3 + first + ends_before);
-        MetaOptions::parse(args.take(count), shows)
+        let options = MetaOptions::parse(args.take(count), shows)?;
+
+        if options.shown.iter().any(|flag| flag[0] == b'c') {
+            self.reveal_id();
+        }
+        Ok(options)
     }
 
     pub(super) fn meta_get(&mut self) -> MemcachedResult {
@@ -44,7 +49,7 @@ impl<'a> Item<'a> {
             && let Some(seconds) = options.vivify
         {
             let expires_at_ms = self.context.expiry_of_write(self.namespace, self.moment(seconds));
-            let id = options.new_id.unwrap_or_else(|| self.context.keyspace.random.draw() >> 1 | 1);
+            let id = options.new_id.unwrap_or_else(|| self.unique(0).id);
             self.put(&mut guard, b"", ItemMeta { flags: 0, id, state: AWAITED }, expires_at_ms, "set")?;
             found = self.find(&mut guard, false)?;
         }
@@ -77,7 +82,7 @@ impl<'a> Item<'a> {
         let marks = [(is_others, " Z"), (is_stale, " X"), (is_own, " W")];
         let marks: String = marks.iter().filter(|(set, _)| *set).map(|(_, flag)| *flag).collect();
         // Omit the value if the client already has this version.
-        options.shows_value &= options.wanted_id != Some(found.note.id);
+        options.shows_value &= options.wanted_id.is_none_or(|wanted| self.is_outdated(wanted, &found));
         self.show(&options, &found, "HD", &marks);
         Ok(())
     }
@@ -90,7 +95,9 @@ impl<'a> Item<'a> {
         }
         for flag in &options.shown {
             match flag[0] {
-                b'c' => self.write_line(format!(" c{}", found.note.id)),
+                // If nothing was stored, the reply reports a CAS ID of 0.
+                b'c' if code != "HD" => self.write_line(" c0"),
+                b'c' => self.write_line(format!(" c{}", self.id_of(found.note, &found.value))),
                 b'f' => self.write_line(format!(" f{}", found.note.flags)),
                 b'h' => self.write_line(format!(" h{}", u8::from(found.is_used))),
                 b'l' => self.write_line(format!(" l{}", found.idle_seconds)),
@@ -168,9 +175,11 @@ impl<'a> Item<'a> {
 
         // Add mode (`E`) requires the item to be missing, so there is no CAS ID to compare.
         let wanted_id = options.wanted_id.filter(|_| mode != b'E');
-        let differs = wanted_id.zip(found.as_ref()).is_some_and(|(wanted, found)| wanted != found.note.id);
-        // With the `I` flag, a write with an outdated CAS ID is still stored, but marked as stale.
-        let is_stale = differs && options.invalidates && matches!(mode, b'S' | b'R');
+        let differs = wanted_id.zip(found.as_ref()).is_some_and(|(wanted, found)| self.is_outdated(wanted, found));
+        // With the `I` flag, a write with an older CAS ID is still stored, but marked as stale.
+        let is_older =
+            wanted_id.zip(found.as_ref()).is_some_and(|(wanted, found)| wanted < self.id_of(found.note, &found.value));
+        let is_stale = is_older && options.invalidates && matches!(mode, b'S' | b'R');
         if matches!(mode, b'S' | b'R') && wanted_id.is_some() {
             self.count(match (&found, differs) {
                 (None, _) => MemcachedCounter::CasMisses,
@@ -186,8 +195,7 @@ impl<'a> Item<'a> {
             (b'A' | b'P', None) if options.vivify.is_none() => "NS",
             _ => "HD",
         };
-        // If nothing is stored, the reply reports a CAS ID of 0.
-        let unstored = FoundItem::stored(Cow::Borrowed(data), None, ItemMeta { flags: 0, id: 0, state: 0 });
+        let unstored = FoundItem::stored(Cow::Borrowed(data), None, ItemMeta::PLAIN);
         if code != "HD" {
             drop(guard);
             self.show(&options, &unstored, code, "");
@@ -220,7 +228,7 @@ impl<'a> Item<'a> {
             }
         };
 
-        let fresh = self.fresh(flags, &value);
+        let fresh = if mode == b'E' || is_stale { self.unique(flags) } else { self.fresh(flags) };
         let state = if is_stale { STALE } else { 0 };
         let note = ItemMeta { id: options.new_id.unwrap_or(fresh.id), state, ..fresh };
         // A stale write must not cancel the lease of a client that is still recomputing the value.
@@ -243,7 +251,7 @@ impl<'a> Item<'a> {
         let found = self.find(&mut guard, false)?;
         let code = match &found {
             None => "NF",
-            Some(found) if options.wanted_id.is_some_and(|wanted| wanted != found.note.id) => "EX",
+            Some(found) if options.wanted_id.is_some_and(|wanted| self.is_outdated(wanted, found)) => "EX",
             Some(_) => "HD",
         };
 
@@ -258,10 +266,12 @@ impl<'a> Item<'a> {
             let value = if options.empties { &[][..] } else { &found.value };
             let expires_at_ms = match options.ttl {
                 Some(seconds) => self.context.expiry_within(self.namespace, self.moment(seconds)),
+                None if options.empties => self.context.expiry_of_write(self.namespace, None),
                 None => found.expires_at_ms,
             };
+
             if options.invalidates {
-                let id = options.new_id.unwrap_or_else(|| self.context.keyspace.random.draw() >> 1 | 1);
+                let id = options.new_id.unwrap_or_else(|| self.unique(0).id);
                 self.put(
                     &mut guard,
                     value,
@@ -270,7 +280,7 @@ impl<'a> Item<'a> {
                     "set",
                 )?;
             } else if options.empties {
-                self.put(&mut guard, value, self.fresh(0, value), expires_at_ms, "set")?;
+                self.put(&mut guard, value, self.fresh(0), expires_at_ms, "set")?;
             } else {
                 self.remove(&mut guard)?;
             }
@@ -279,7 +289,7 @@ impl<'a> Item<'a> {
         drop(guard);
         self.count(if code == "HD" { MemcachedCounter::DeleteHits } else { MemcachedCounter::DeleteMisses });
         self.detail(DetailOp::Delete);
-        if !(options.is_quiet && matches!(code, "HD" | "NF")) {
+        if !(options.hides_miss || (options.is_quiet && code == "HD")) {
             self.show_without_entry(&options, code);
         }
         Ok(())
@@ -300,16 +310,15 @@ impl<'a> Item<'a> {
         let (value, flags, expires_at_ms) = match (found, options.vivify) {
             (None, None) => {
                 drop(guard);
-                if !options.is_quiet {
-                    self.show_without_entry(&options, "NF");
-                }
+                self.show_without_entry(&options, "NF");
                 return Ok(());
             }
             (None, Some(seconds)) => {
-                let expires_at_ms = self.context.expiry_of_write(self.namespace, self.moment(seconds));
+                let expires_at_ms =
+                    self.context.expiry_of_write(self.namespace, self.moment(options.ttl.unwrap_or(seconds)));
                 (options.initial.to_string(), options.flags, expires_at_ms)
             }
-            (Some(found), _) if options.wanted_id.is_some_and(|wanted| wanted != found.note.id) => {
+            (Some(found), _) if options.wanted_id.is_some_and(|wanted| self.is_outdated(wanted, &found)) => {
                 drop(guard);
                 self.show_without_entry(&options, "EX");
                 return Ok(());
@@ -323,7 +332,7 @@ impl<'a> Item<'a> {
             }
         };
 
-        let fresh = self.fresh(flags, value.as_bytes());
+        let fresh = self.fresh(flags);
         let note = ItemMeta { id: options.new_id.unwrap_or(fresh.id), ..fresh };
         self.put(&mut guard, value.as_bytes(), note, expires_at_ms, "incrby")?;
         drop(guard);
@@ -345,12 +354,13 @@ impl<'a> Item<'a> {
         };
         let now_ms = self.context.now_ms;
         let left = found.expires_at_ms.map_or("-1".into(), |at| (at.saturating_sub(now_ms) / 1000).to_string());
+        let key_as_sent = self.context.args.iter().skip(3).find_map(|arg| arg.strip_prefix(b"K"));
         self.write_line("ME ");
-        self.write_line(self.key);
+        self.write_line(key_as_sent.unwrap_or(self.key));
         self.write_line(format!(
             " exp={left} la={} cas={} fetch={} cls=1 size={}\r\n",
             found.idle_seconds,
-            found.note.id,
+            self.id_of(found.note, &found.value),
             if found.is_used { "yes" } else { "no" },
             found.bytes
         ));

@@ -28,6 +28,7 @@ pub(super) struct MetaOptions<'a> {
     pub new_id: Option<u64>,
     pub invalidates: bool,
     pub empties: bool,
+    pub hides_miss: bool,
     pub mode: Option<u8>,
     pub initial: u64,
     pub delta: u64,
@@ -78,6 +79,7 @@ impl<'a> MetaOptions<'a> {
                 b'M' => options.mode = Some(*token.first().ok_or_else(bad)?),
                 b'J' => options.initial = number()?,
                 b'D' => options.delta = number()?,
+                b'L' if arg == super::TOO_LARGE_HINT.as_bytes() => options.hides_miss = true,
                 // These are hints for proxies and are ignored.
                 b'P' | b'L' => {}
                 _ => return Err(MemcachedError::Client("CLIENT_ERROR invalid flag\r\n")),

@@ -147,7 +147,7 @@ fn meta_commands_return_requested_flags() {
             ("md c C7|", "EX|"),
             ("md c C100 q|mn|", "MN|"),
             ("md c|", "NF|"),
-            ("md c q|mn|", "MN|"),
+            ("md c q|ma c q|mn|", "NF|NF|MN|"),
             ("ma n|", "NF|"),
             ("ma n N0 J13 v|", "VA 2|13|"),
             ("ma n v|", "VA 2|14|"),
@@ -588,4 +588,54 @@ fn gat_checks_its_expiry_before_any_key() {
 
     assert_eq!(client.memcached("gat soon a b|"), "CLIENT_ERROR invalid exptime argument|");
     assert_eq!(client.memcached("gats 5|"), "END|");
+}
+
+/// Returns the CAS ID that `gets` reports for `key`.
+fn token_of(client: &mut Caller<'_>, key: &str) -> u64 {
+    let reply = client.memcached(&format!("gets {key}|"));
+    reply.split(['|', ' ']).nth(4).and_then(|id| id.parse().ok()).expect(&reply)
+}
+
+#[test]
+fn rewriting_the_same_value_outdates_its_token() {
+    let cluster = Cluster::new(3);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
+
+    for (number, rewrite) in
+        ["set K 0 0 1|7|", "delete K|add K 0 0 1|7|", "incr K 1|decr K 1|", "ms K 1|7|"].iter().enumerate()
+    {
+        let key = key_of(number % 3, 3, number);
+        client.memcached(&format!("set {key} 0 0 1|7|"));
+        let token = token_of(&mut client, &key);
+
+        client.memcached(&rewrite.replace('K', &key));
+        assert_eq!(client.memcached(&format!("cas {key} 0 0 1 {token}|8|")), "EXISTS|", "{rewrite}");
+
+        let token = token_of(&mut client, &key);
+        assert_eq!(client.memcached(&format!("touch {key} 100|cas {key} 0 0 1 {token}|8|")), "TOUCHED|STORED|");
+    }
+}
+
+#[test]
+fn only_an_older_token_stores_a_stale_value() {
+    let cluster = Cluster::new(1);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
+    client.memcached("set k 0 0 1|a|");
+    let old = token_of(&mut client, "k");
+    client.memcached("set k 0 0 1|b|");
+    let future = token_of(&mut client, "k") + 1;
+
+    assert_eq!(client.memcached(&format!("ms k 1 I C{future}|c|mg k v|")), "EX|VA 1|b|");
+    assert_eq!(client.memcached(&format!("ms k 1 I C{old}|c|mg k v|")), "HD|VA 1 X W|c|");
+}
+
+#[test]
+fn meta_flags_combine_as_in_memcached() {
+    let cluster = Cluster::new(1);
+    play(
+        &mut cluster.client(0, ListenerKind::Memcached),
+        &[("ma n N100 T5 t|", "HD t5|"), ("ms e 1 T100|x|md e x|mg e t s|", "HD|HD|HD t-1 s0|")],
+    );
+
+    assert!(cluster.client(0, ListenerKind::Memcached).memcached("me bg== b|").starts_with("ME bg== exp="));
 }

@@ -1,17 +1,16 @@
 //! Records errors, traces, spans and samples in [`dcache_state::monitoring`] as requests complete.
 
-use super::Node;
-use super::slow::without_values;
+use super::{Finished, Node};
 use dcache_commands::{Command, keys_of};
-use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
+use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
-use dcache_protocol::usage::{SlowRequest, name_text};
+use dcache_protocol::usage::name_text;
 use dcache_state::clients::Client;
 use dcache_state::clients::traced::TracedRequest;
 use dcache_state::monitoring::held::HeldRequest;
-use dcache_state::monitoring::slow::{Bounds, Measurement, truncate_args};
+use dcache_state::monitoring::slow::Bounds;
 use dcache_state::monitoring::spans::RequestSpan;
-use dcache_state::monitoring::stages::{Stages, micros};
+use dcache_state::monitoring::stages::Stages;
 use dcache_state::monitoring::usage::sampler::{LookupResult, SampledKey, SampledRequest};
 use dcache_state::view::View;
 use std::sync::atomic::Ordering::Relaxed;
@@ -37,22 +36,6 @@ impl Node {
         if self.tracer.is_on() { self.tracer.lower(client, bounds) } else { bounds }
     }
 
-    /// Adds a completed request to every trace whose filter matches it.
-    #[cold]
-    pub(crate) fn trace(&self, client: &Client, command: &'static Command, args: Args<'_>, stages: Stages) {
-        let at_unix_ms = self.wall_ms();
-        let took = micros(stages.total());
-        self.tracer.show(client, keys_of(command, args), took, at_unix_ms, || SlowRequest {
-            slowest_replica: None,
-            at_unix_ms,
-            node: String::new(),
-            value: took,
-            stages: Some(stages.shown()),
-            client: client.shown_name(),
-            request: without_values(&truncate_args(args.iter()), self.view().metadata.hides_key_names()),
-        });
-    }
-
     /// Registers `listener` to receive every span. The listener must not block. Only the first registration takes
     /// effect.
     pub fn on_span(&self, listener: impl Fn(&RequestSpan<'_>) + Send + Sync + 'static) {
@@ -76,7 +59,7 @@ impl Node {
             for _ in 0..unconfirmed {
                 self.record_error(held.worker, text, Some(held.command), held.client.as_deref());
             }
-            if stages.total() >= self.slow.bounds().took || self.tracer.is_on() {
+            if self.is_observed(&stages) {
                 self.note_held(&held, stages);
             }
             if let Some(mut traced) = held.traced {
@@ -90,7 +73,6 @@ impl Node {
 
     #[cold]
     fn note_held(&self, held: &HeldRequest, stages: Stages) {
-        self.note_spike(held.command, stages.total());
         let Some(client) = &held.client else { return };
         let mut parser = Parser::new(Limits::default());
         let mut request = &held.request[..];
@@ -98,17 +80,13 @@ impl Node {
             request = &request[consumed..];
         }
         let args = parser.args(request);
-        if self.tracer.is_on() {
-            self.trace(client, held.command, args, stages);
-        }
         let database = self.view().database(client.database.load(Relaxed));
         let slowest_replica = keys_of(held.command, args)
             .next()
             .and_then(|key| self.replicator().slowest_replica_of(self.view().slot_in(database, key)));
-        let is_kept = self.log_slow(client, held.command, args, Measurement::Replicated(stages, slowest_replica));
-        if is_kept && held.traced.is_none() {
-            self.spans.emit_slow(client, held.command, stages);
-        }
+
+        let has_span = held.traced.is_some();
+        self.finish(Finished { slowest_replica, has_span, ..Finished::new(Some(client), held.command, args, stages) });
     }
 
     /// Builds a sample for a request that has no reply yet. `key` is the request's first key, with its database.

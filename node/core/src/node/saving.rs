@@ -2,7 +2,6 @@
 
 use super::Node;
 use super::pause::Pause;
-use dcache_keyspace::events::WatchReason;
 use dcache_state::saves::{SaveState, Saves};
 use std::time::Duration;
 
@@ -44,6 +43,5 @@ pub fn pause_for_shutdown(node: &Node, is_paused: bool) {
         return node.pause.unpause();
     }
 
-    *node.pause.current.lock() = Some(Pause { until: node.now() + SHUTDOWN_PAUSE_MAX, is_for_all: false });
-    node.keyspace.events.set(WatchReason::PAUSED, true);
+    node.pause.add(None, Pause { until: node.now() + SHUTDOWN_PAUSE_MAX, is_for_all: false });
 }

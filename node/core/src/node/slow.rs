@@ -1,14 +1,13 @@
-//! Records slow requests, and redacts requests for display.
+//! Reads the slow logs, and redacts requests for display.
 
 use super::Node;
 use crate::job::Job;
-use dcache_commands::{self as command, Command, Flags, shown_args};
-use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
+use dcache_commands::{self as command};
+use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::usage::name_text;
 use dcache_protocol::usage::{SlowLogReason, SlowRequest, SlowRequests};
-use dcache_state::clients::Client;
-use dcache_state::monitoring::slow::{Measurement, SlowLogKind, length_of};
+use dcache_state::monitoring::slow::{SlowLogKind, length_of};
 use dcache_state::monitoring::stages::Stages;
 use dcache_state::monitoring::usage::groups;
 use std::time::Duration;
@@ -47,29 +46,6 @@ impl Node {
             request: without_values(&entry.args, view.metadata.hides_key_names()),
         });
         SlowRequests { items: entries.collect(), missing: Vec::new() }
-    }
-
-    /// Adds a request to the slow log and emits its span, if the request reaches the threshold.
-    pub(crate) fn note_slow(&self, client: &Client, command: &Command, args: Args<'_>, stages: Stages) {
-        if self.log_slow(client, command, args, Measurement::Took(stages)) {
-            self.spans.emit_slow(client, command, stages);
-        }
-    }
-
-    /// Adds a request to the matching log if it reaches the threshold, without emitting a span. Returns `true` if the
-    /// request was logged.
-    #[cold]
-    pub(crate) fn log_slow(&self, client: &Client, command: &Command, args: Args<'_>, measured: Measurement) -> bool {
-        let args: Vec<&[u8]> = args.iter().take(shown_args(command)).collect();
-        let name = client.names.lock().name.clone();
-        self.slow.note(measured, self.wall_ms(), args.into_iter(), &client.remote, &name)
-    }
-
-    /// Records a latency spike for `LATENCY` if `took` reaches the threshold.
-    #[cold]
-    pub(crate) fn note_spike(&self, command: &Command, took: Duration) {
-        let kind = if command.flags.has(Flags::FAST) { "fast-command" } else { "command" };
-        self.slow.note_latency(kind, took, self.wall_ms() / 1000);
     }
 }
 

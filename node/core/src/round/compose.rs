@@ -341,7 +341,7 @@ fn is_left(end: &[u8]) -> Result<bool, WireError> {
     if is_left || end.eq_ignore_ascii_case(b"right") { Ok(is_left) } else { Err(WireError::Syntax) }
 }
 
-pub(super) fn encoded(args: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn encoded(args: &[&[u8]]) -> Vec<u8> {
     let mut request = Vec::new();
     encode_request(args, &mut request);
     request

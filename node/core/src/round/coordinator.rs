@@ -8,16 +8,20 @@
 //! The coordinator may abort until it has asked a decider to commit. From then on, it can only learn the outcome.
 
 use super::PROBE_AFTER;
+use super::event_order::EventOrder;
 use super::inquiry::{Inquiry, holder_of};
 use super::participant::Participant;
 use super::retry::AbortCause;
 use super::tasks::{Confirmation, RemoteCall, RoundContext, Task};
 use crate::node::Node;
+use dcache_notifications::interests::EVENT_TIMEOUT;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::{NodeId, PartitionId};
+use dcache_replication::commit::clock::later_instant;
 use dcache_replication::commit::message::{Locking, Message, Response, Status, Step, Timing, Work, calls_in};
 use dcache_replication::commit::{Anchor, Cut, Deciders, LaneId, RoundId};
+use dcache_replication::commit_wait::{CommitState, CommitWait};
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::locks::Holder;
 use dcache_state::sub_request::ForwardError;
@@ -78,6 +82,16 @@ impl Part {
 
     pub fn replies(&self) -> &[u8] {
         self.result.iter().flatten().next().map_or(&[], |response| &response.replies)
+    }
+
+    /// Returns the earliest instant that the node can serve, if the part has only taken locks.
+    fn earliest_instant(&self) -> u64 {
+        match &self.result {
+            Some(Ok(Response { status: Status::Ready(_), replies })) => {
+                replies[..].try_into().map_or(0, u64::from_le_bytes)
+            }
+            _ => 0,
+        }
     }
 
     fn send(&mut self, cx: &RoundContext<'_>, call: Arc<RemoteCall>) {
@@ -163,6 +177,11 @@ pub(crate) struct Round {
     probe_timeout: Duration,
     /// Whether the round has a pipeline's scripts, which may list keys when they run on their own after an abort.
     pub has_scripts: bool,
+    /// Whether all calls see one instant. The independent commands of a pipeline need not.
+    pub has_one_instant: bool,
+    /// The earliest instant that all participants so far can serve.
+    earliest_ms: u64,
+    pub event_order: EventOrder,
     /// Whether a step has run its calls with undo data.
     is_tentative: bool,
     /// Whether the reply waits until every participant knows the outcome. Before that, an anchor without a replica can
@@ -195,6 +214,9 @@ impl Round {
             stage: Stage::Open,
             probe_timeout,
             has_scripts: false,
+            has_one_instant: true,
+            earliest_ms: 0,
+            event_order: EventOrder::default(),
             is_tentative: false,
             awaits_all_participants: false,
             may_commit_early: true,
@@ -241,6 +263,12 @@ impl Round {
         }
     }
 
+    /// Fixes the round's instant, unless it has one, and returns it. `now_ms` is this node's time.
+    #[inline]
+    pub fn freeze_time(&mut self, now_ms: u64) -> u64 {
+        self.local.freeze_time(later_instant(now_ms, self.earliest_ms))
+    }
+
     /// Sends `node` a message that it answers at once, and that has no effect.
     pub fn probe(&mut self, cx: &RoundContext<'_>, node: NodeId) -> Arc<RemoteCall> {
         cx.send(node, &Message::Probe(self.id(cx.node)))
@@ -276,11 +304,21 @@ impl Round {
         self.is_tentative |= timing == Timing::Tentative;
 
         let me = cx.view.me;
+        if timing == Timing::Tentative {
+            for part in parts.iter().filter(|part| part.sent.is_none() && part.result.is_none()) {
+                self.event_order.add_calls(cx, part.node, &part.work.calls);
+            }
+        }
         parts.sort_by_key(|part| (locking != Locking::Ordered && part.node != me, part.node));
 
         let others = || parts.iter().map(|part| part.node).filter(|node| *node != me);
         // The only other node can reserve and commit in one step, because the local participant is ready by then.
         let commits = self.may_commit_early && mode == (Locking::Try, Timing::Deferred) && others().count() == 1;
+        // Other deferred calls get their instant with the commit.
+        if self.has_one_instant && locking == Locking::Try && (commits || timing != Timing::Deferred) {
+            self.freeze_time(cx.node.time.entry_ms(cx.now));
+        }
+
         if self.deciders.is_none() && others().next().is_some() {
             self.deciders = Some(Deciders::Nodes(others().collect()));
             self.awaits_all_participants = cx.view.metadata.has_write_log();
@@ -310,7 +348,7 @@ impl Round {
                     is_first: !self.involves(part.node),
                     commits,
                     work: part.work.borrow(),
-                    clock: if locking == Locking::Overtake { self.local.frozen_clock(cx) } else { None },
+                    clock: self.local.frozen_clock(cx).filter(|_| self.has_one_instant && locking != Locking::Ordered),
                 };
                 let call = self.send_step(cx, header, part.node, step);
                 part.send(cx, call);
@@ -318,6 +356,10 @@ impl Round {
                 if !std::mem::replace(&mut has_sent, true) {
                     cx.count_round_trip();
                 }
+            }
+
+            if timing == Timing::Deferred || part.work.calls.is_empty() {
+                self.earliest_ms = self.earliest_ms.max(part.earliest_instant());
             }
 
             match part.abort_cause() {
@@ -420,9 +462,14 @@ impl Round {
         inquiry.tally.waiting.retain(|node| self.involves(*node));
 
         if !has_asked {
+            if self.has_one_instant {
+                self.freeze_time(cx.node.time.entry_ms(cx.now));
+            }
+
+            let clock = self.local.frozen_clock(cx).filter(|_| self.has_one_instant);
             cx.count_round_trip();
             for remote in self.remotes.iter_mut().filter(|remote| inquiry.tally.waiting.contains(&remote.node)) {
-                let commit = Message::Commit(id, None, cut);
+                let commit = Message::Commit(id, None, cut, clock);
                 remote.call = Some(cx.send_as(DataHeader::default(), remote.node, &commit, self.allowance));
             }
         }
@@ -433,9 +480,9 @@ impl Round {
     /// Starts the commit of an anchored round. `holder` is the anchor's primary.
     fn ask_anchor(&mut self, cx: &RoundContext<'_>, id: RoundId, anchor: Anchor, holder: NodeId) {
         let call = if !self.may_release_anchor {
-            cx.send(holder, &Message::Commit(id, Some(anchor), Cut::COMMIT))
+            cx.send(holder, &Message::Commit(id, Some(anchor), Cut::COMMIT, None))
         } else if holder == cx.view.me {
-            let call = cx.serve_now(&Message::Commit(id, Some(anchor), Cut::COMMIT));
+            let call = cx.serve_now(&Message::Commit(id, Some(anchor), Cut::COMMIT, None));
             self.local.release_anchor(cx);
             call
         } else {
@@ -522,13 +569,47 @@ impl Round {
     pub fn poll_end(&mut self, cx: &RoundContext<'_>) -> Option<Cut> {
         let cut = self.poll_outcome(cx)?;
 
-        self.announce_outcome(cx, cut);
+        if cut != Cut::ABORT {
+            self.poll_writers(cx, cut)?;
+        }
+
+        self.announce_outcome(cx, cut, None);
         self.end_local(cx, cut);
         self.poll_close(cx, cut)
     }
 
-    /// Sends the outcome, once, to each remote participant that does not know it.
-    fn announce_outcome(&mut self, cx: &RoundContext<'_>, cut: Cut) {
+    /// Ends all writers but the last in the [`EventOrder`]. A silent one delays the others only briefly.
+    fn poll_writers(&mut self, cx: &RoundContext<'_>, cut: Cut) -> Option<()> {
+        while let Some(writer) = self.event_order.next() {
+            let has_ended = if writer == cx.view.me {
+                self.end_local(cx, cut);
+                self.poll_local_events(cx)
+            } else {
+                self.announce_outcome(cx, cut, Some(writer));
+                self.remotes.iter().all(|remote| remote.node != writer || remote.call.is_none())
+            };
+
+            if !has_ended && cx.since(self.since) < cx.node.failure_timeout().scale(EVENT_TIMEOUT) {
+                return None;
+            }
+            self.event_order.advance();
+        }
+        Some(())
+    }
+
+    /// Returns whether the subscribers' nodes have the events of the local participant.
+    fn poll_local_events(&self, cx: &RoundContext<'_>) -> bool {
+        let replication = cx.node.replication();
+        let is_pending =
+            |wait: &&CommitWait| wait.is_for_events() && replication.commit_state(wait) != CommitState::Ready;
+        let Some(wait) = self.local.commit_waits.iter().rfind(is_pending) else { return true };
+
+        replication.wait_for(wait, cx.waker());
+        false
+    }
+
+    /// Sends the outcome, once, to each remote participant that does not know it, or `only` to one.
+    fn announce_outcome(&mut self, cx: &RoundContext<'_>, cut: Cut, only: Option<NodeId>) {
         // `KEYS` and `SCAN` take no locks, so the changes must be undone before the client can run either.
         let is_final = matches!(self.abort_cause, Some(AbortCause::Changed | AbortCause::Failed(_)));
         let awaits_undo = self.is_tentative && (is_final || self.has_scripts);
@@ -537,7 +618,10 @@ impl Round {
             _ => None,
         };
 
-        for remote in self.remotes.iter_mut().filter(|remote| remote.call.is_none() && !remote.is_told) {
+        let is_due = |remote: &&mut Remote| {
+            remote.call.is_none() && !remote.is_told && only.is_none_or(|node| node == remote.node)
+        };
+        for remote in self.remotes.iter_mut().filter(is_due) {
             remote.is_told = true;
             if let Some(id) = self.id.filter(|_| !remote.knows_outcome()) {
                 // A node that misses this message asks for the outcome.
@@ -555,8 +639,10 @@ impl Round {
         {
             self.doubt = self.doubt.or(self.local.has_leaked(cx).then_some(cx.view.me));
 
+            // The reply waits for the events, but not for the end records.
+            let has_end_records = self.anchor().is_some() && cut != Cut::ABORT;
             let waits =
-                (self.anchor().is_some() && cut != Cut::ABORT).then(|| std::mem::take(&mut self.local.commit_waits));
+                has_end_records.then(|| self.local.commit_waits.extract_if(.., |wait| !wait.is_for_events()).collect());
             self.stage = Stage::Ending(cut, waits.map(|waits| Box::new(Confirmation::new(cx, waits))));
         }
     }
@@ -591,8 +677,11 @@ impl Round {
         let has_ended = matches!(self.stage, Stage::Ending(Cut::COMMIT, _) | Stage::Closed(Cut::COMMIT));
         let is_durable = !self.awaits_all_participants || self.remotes.iter().all(Remote::knows_outcome);
 
+        let has_published =
+            !self.event_order.has_events || self.remotes.iter().all(|remote| remote.is_told && remote.call.is_none());
+
         // Without deciders, only the end record commits the round, and a former primary has not written it.
-        has_ended && is_durable && (self.deciders.is_some() || self.local.has_ended_intact)
+        has_ended && is_durable && has_published && (self.deciders.is_some() || self.local.has_ended_intact)
     }
 
     /// Returns whether the client has waited long enough for the outcome.

@@ -9,6 +9,7 @@ use crate::handlers::run::{CallSite, Invocation, RunMode, run_beyond_reply_limit
 use crate::isolation::{after_partial_run, check_pin_fence, is_refusal};
 use crate::node::Node;
 use crate::transaction::number_of;
+use crate::write_scope::{Undo, WriteScope};
 use dcache_commands::keys_of;
 use dcache_keyspace::changes::Changes;
 use dcache_keyspace::events::{KeyEvent, hold_back};
@@ -54,8 +55,10 @@ pub(crate) struct Participant {
     ready: Vec<WaitedKey>,
     /// The tentative changes that have been counted for `WATCH`.
     counted: Vec<u64>,
-    /// The time that all tentative calls see.
+    /// The time that all calls see.
     now_ms: Option<u64>,
+    /// Whether the coordinator chose that time after this participant had its locks.
+    has_locked_first: bool,
     /// The log entries on which the results so far depend.
     pub commit_waits: Vec<CommitWait>,
     /// Whether the participant still had all its partitions when it ended. A switchover may follow at once.
@@ -77,6 +80,7 @@ impl Participant {
             ready: Vec::new(),
             counted: Vec::new(),
             now_ms: None,
+            has_locked_first: false,
             commit_waits: Vec::new(),
             has_ended_intact: false,
         }
@@ -121,9 +125,9 @@ impl Participant {
         }
     }
 
-    /// Makes all further calls see the time `now_ms`.
-    pub fn freeze_time(&mut self, now_ms: u64) {
-        self.now_ms = Some(now_ms);
+    /// Makes all calls see the time `now_ms`, unless some have run already. Returns the time that they see.
+    pub fn freeze_time(&mut self, now_ms: u64) -> u64 {
+        *self.now_ms.get_or_insert(now_ms)
     }
 
     /// Returns the time that the calls see, for the participants on other nodes.
@@ -135,7 +139,7 @@ impl Participant {
 
     /// Makes all calls see the coordinator's time, unless some have run already.
     pub fn adopt_clock(&mut self, cx: &RoundContext<'_>, clock: FrozenClock) {
-        self.now_ms.get_or_insert_with(|| clock.local_ms(cx.node.time.entry_ms(cx.now)));
+        self.freeze_time(clock.local_ms(cx.node.time.entry_ms(cx.now)));
     }
 
     pub fn has_changes(&self) -> bool {
@@ -303,6 +307,10 @@ impl Participant {
         if work.watched().any(|(database, key, fingerprint)| number_of(node, cx.view, database, key) != fingerprint) {
             return Ok(Some(Status::Changed));
         }
+        if !self.check_instant(cx, &locks, timing, calls.list.is_empty() && locking == Locking::Ordered, out) {
+            return Ok(Some(Status::Conflict));
+        }
+
         // A script gets such errors as the replies to its calls.
         if locking != Locking::Overtake {
             check_all(cx, &calls)?;
@@ -323,6 +331,31 @@ impl Participant {
         Ok(Some(status))
     }
 
+    /// Returns `false` if an entry under `locks` may have been removed that was alive at the round's instant. If the round
+    /// has none yet and the step runs no call, appends the earliest instant that it may take.
+    fn check_instant(
+        &mut self,
+        cx: &RoundContext<'_>,
+        locks: &[Lock],
+        timing: Timing,
+        only_locks: bool,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let earliest_ms = || cx.node.replication().expiries.earliest_instant(locks.iter().map(|lock| lock.slot));
+
+        match self.now_ms {
+            // Another conflict could recur for as long as the clocks differ.
+            Some(_) if self.has_locked_first || timing == Timing::Irreversible => true,
+            Some(now_ms) => earliest_ms() <= now_ms,
+            None if only_locks || timing == Timing::Deferred => {
+                self.has_locked_first = true;
+                out.extend_from_slice(&earliest_ms().to_le_bytes());
+                true
+            }
+            None => true,
+        }
+    }
+
     /// Runs a step's calls before the outcome is known, and appends their replies. Returns [`Status::TooLarge`] if they
     /// are units of a pipeline that must run in separate rounds.
     fn run_now(
@@ -337,7 +370,7 @@ impl Participant {
         // A step that only takes locks may come long before the script starts.
         let Some(first) = calls.list.first() else { return Ok(Status::Ready(Cut::COMMIT)) };
 
-        let now_ms = *self.now_ms.get_or_insert(now_ms);
+        let now_ms = self.freeze_time(now_ms);
         let start = out.len();
         let mut index = first.index;
         let mut awaited = 0;
@@ -538,6 +571,9 @@ impl Participant {
             if !self.events.is_empty() {
                 node.notifier().publish_held_events(self.events.drain(..));
             }
+            if self.undo.is_some() {
+                self.commit_waits.extend(node.replication().wait_for_events());
+            }
         }
 
         if !self.ready.is_empty() {
@@ -561,7 +597,7 @@ impl Participant {
         let Some((calls, header)) = self.deferred.take() else { return };
         let Some(mut state) = state_of(cx, header) else { return };
         let node = cx.node;
-        let site = cx.call_site(node.time.entry_ms(cx.now));
+        let site = cx.call_site(self.freeze_time(node.time.entry_ms(cx.now)));
         let tenures = (!self.is_intact(node)).then_some(&self.tenures[..]);
         let _key_guard = node.locks.act_for(cx.thread, &self.claim);
 
@@ -569,19 +605,23 @@ impl Participant {
 
         let mut prefetched = calls.prefetched(cx);
         for unit in calls.units().take_while(|unit| unit[0].index < cut.0) {
-            let mut run = |out: &mut ReplyBuffer| {
-                node.replication().write_log.as_admitted_mini_transaction(|| {
-                    for call in prefetched.by_ref().take(unit.len()) {
-                        run_committed(site, &calls, call, tenures, &mut state, out);
-                    }
-                });
-            };
-
             // The coordinator takes no anchor for a unit whose writes are in one partition.
             let needs_group = is_compound(unit[0].index) && cx.view.has_replicas();
-            match needs_group.then(|| Calls::written_partition(cx, unit)).flatten() {
-                Some(partition) => run_as_group(node, partition, unit.len(), out, run),
-                None => run(out),
+            let group = needs_group.then(|| Calls::written_partition(cx, unit)).flatten();
+
+            let start = out.checkpoint();
+            let result = WriteScope { group, undo: Undo::None, is_committed: true }.run(node, out, |out| {
+                for call in prefetched.by_ref().take(unit.len()) {
+                    run_committed(site, &calls, call, tenures, &mut state, out);
+                }
+                Ok(())
+            });
+
+            if result.is_err() {
+                out.rollback(start);
+                for _ in unit {
+                    put_bytes(&[], out);
+                }
             }
 
             // A pipeline serves blocked clients between its units. An atomic request does so once it has been stamped.
@@ -627,28 +667,6 @@ fn run_committed(
 
     if !(is_held && put_reply(state, out, run)) {
         put_bytes(&[], out);
-    }
-}
-
-/// Runs `count` deferred calls, of whose writes to `partition` a failover keeps all or none.
-fn run_as_group(
-    node: &Node,
-    partition: PartitionId,
-    count: usize,
-    out: &mut ReplyBuffer,
-    run: impl FnOnce(&mut ReplyBuffer),
-) {
-    let start = out.checkpoint();
-    let result = node.replicator().as_group(partition, out, |out| {
-        run(out);
-        Ok(())
-    });
-
-    if result.is_err() {
-        out.rollback(start);
-        for _ in 0..count {
-            put_bytes(&[], out);
-        }
     }
 }
 

@@ -84,8 +84,13 @@ pub(crate) fn serve(
             }
             status.unwrap_or(Status::Open)
         }),
-        Some(Message::Commit(id, None, cut)) => in_lane(id, &mut |lane| lane.commit(cx, cut, out)),
-        Some(Message::Commit(id, Some(anchor), _)) => in_lane(id, &mut |lane| lane.record(cx, id, anchor, out)),
+        Some(Message::Commit(id, None, cut, clock)) => in_lane(id, &mut |lane| {
+            if let Some((held, clock)) = lane.held.as_mut().zip(clock) {
+                held.participant.adopt_clock(cx, clock);
+            }
+            lane.commit(cx, cut, out)
+        }),
+        Some(Message::Commit(id, Some(anchor), ..)) => in_lane(id, &mut |lane| lane.record(cx, id, anchor, out)),
         Some(Message::CommitAndRelease(id, anchor)) => in_lane(id, &mut |lane| {
             let status = lane.record(cx, id, anchor, out);
             if let Some(held) = &mut lane.held {

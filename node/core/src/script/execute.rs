@@ -103,6 +103,12 @@ impl<'a> Execution<'a> {
             Route::Together | Route::Sequential => {
                 let view = self.view;
                 let version = self.state.context.version;
+                // These write their target first, but Redis reports the change of the source first.
+                if matches!(command.name, "rename" | "renamenx" | "smove") {
+                    let source = owner_of(view, view.slot_in(database, &args[1]))?;
+                    self.attempt.round.event_order.add(node, source);
+                }
+
                 let run_batch = &mut |database, requests: &[Vec<u8>]| self.run_all(database, requests);
                 Composed { node, view, command, args, database, version, run_batch }.run(out)
             }
@@ -383,6 +389,10 @@ impl<'a> Execution<'a> {
         let now_ms = self.host.now_ms.get();
         let site = CallSite { node, view, worker: self.host.worker, listener_kind, now, now_ms };
         let invocation = Invocation::new(site, command, args, database, place, RunMode::Admitted);
+
+        if command.is_write() {
+            self.attempt.round.event_order.add(node, view.me);
+        }
 
         let had_written = self.job.set_written(self.job.has_written() || command.is_write());
         match self.attempt.round.local.run(&invocation, self.attempt.timing, self.state, out) {

@@ -11,7 +11,7 @@ use super::stack::ScriptArgs;
 use crate::handlers::ClientState;
 use crate::handlers::config::needs_consensus;
 use crate::job::{EncodedRequest, Job, JobState};
-use crate::node::Node;
+use crate::node::{Finished, Node};
 use crate::round::retry::AbortCause;
 use crate::round::tasks::RoundContext;
 use crate::route;
@@ -29,7 +29,6 @@ use dcache_state::access::Access;
 use dcache_state::clients::memory::BufferCharge;
 use dcache_state::clients::subscribed::SubscriptionKind;
 use dcache_state::locks::{Grant, OnConflict};
-use dcache_state::monitoring::slow::Measurement;
 use dcache_state::monitoring::stages::Stages;
 use dcache_state::view::View;
 use std::collections::VecDeque;
@@ -200,9 +199,7 @@ impl LuaVm {
         let is_outdated = view.database(database % DATABASES) != database;
         drop(view);
 
-        let now_ms = node.time.entry_ms(now);
-        self.host.now_ms.set(now_ms);
-        attempt.round.local.freeze_time(now_ms);
+        self.host.now_ms.set(attempt.round.freeze_time(node.time.entry_ms(now)));
         self.host.attempt.replace(Some(attempt));
         let outcome = match in_batch {
             _ if is_outdated => Some(ScriptOutcome::Refused(WireError::NotServing)),
@@ -293,14 +290,9 @@ impl LuaVm {
         job.note_run(took);
 
         if took >= node.slow.bounds().took {
-            let stages = Stages::run(took);
-            node.note_spike(command, took);
             // The client of a forwarded script is identified in the slow log of its own node.
             let client = request.remote.as_ref().and_then(|_| node.clients().find(request.context.client));
-            match client {
-                Some(client) => node.note_slow(&client, command, args, stages),
-                None => _ = node.slow.note(Measurement::Took(stages), node.wall_ms(), args.iter(), "", ""),
-            }
+            node.finish_part(Finished::new(client.as_deref(), command, args, Stages::run(took)));
         }
     }
 

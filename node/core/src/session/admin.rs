@@ -2,6 +2,7 @@
 
 use super::request::Request;
 use crate::handlers::ClientState;
+use crate::node::pause::Pause;
 use crate::{script, transaction};
 use dcache_commands::shown_args;
 use dcache_commands::{self as command, Command, InternalFlags};
@@ -49,7 +50,7 @@ impl Request<'_> {
         match *until {
             None => {
                 *until = Some(now + sleep);
-                self.node.pause.pause_all(now + sleep);
+                self.node.pause.add(None, Pause { until: now + sleep, is_for_all: true });
                 true
             }
             Some(end) if now < end => true,

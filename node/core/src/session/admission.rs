@@ -2,12 +2,12 @@
 
 use super::{ClientState, Executed, Request};
 use crate::gateway::PendingReply;
+use crate::gateway::blocking::reads_streams;
 use crate::isolation::Admission;
 use crate::job::{EncodedRequest, Job};
 use crate::route;
 use crate::transaction::{Footprint, Transaction};
-use crate::gateway::blocking::reads_streams;
-use dcache_commands::{Flags, Command, InternalFlags, Routing};
+use dcache_commands::{Command, Flags, InternalFlags, Routing};
 use dcache_protocol::error::WireError;
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::clients::listener_kind::ListenerKind;

@@ -16,6 +16,7 @@ mod shown;
 use super::{Advance, OUTPUT_BYTES_MAX, Session, Step};
 use crate::gateway::zone::ZoneReader;
 use crate::gateway::{Origin, PendingReply};
+use crate::memcached::TOO_LARGE_HINT;
 use crate::memcached::binary::{Operation, PendingResponse, convert_reply};
 use crate::memcached::dump::Dump;
 use crate::memcached::{BAD_EXPIRY, BAD_FORMAT, KEY_BYTES_MAX, TOO_LARGE, VERSION, error_line, row_of};
@@ -265,8 +266,12 @@ impl Session {
         }
         let (keys, before): (&[&[u8]], &[&[u8]]) = match (verb, rest) {
             // An oversized value deletes the old one, as does a value that fails for lack of memory.
-            (b"ms", [_, flags @ ..]) if request.excess > 0 && flags.contains(&&b"b"[..]) => (&rest[..1], &[b"q", b"b"]),
-            (b"set" | b"ms", [_, ..]) if request.excess > 0 => (&rest[..1], &[b"q"]),
+            (b"ms", [_, flags @ ..]) if request.excess > 0 && flags.contains(&&b"b"[..]) => {
+                (&rest[..1], const { &[b"q", TOO_LARGE_HINT.as_bytes(), b"b"] })
+            }
+            (b"set" | b"ms", [_, ..]) if request.excess > 0 => {
+                (&rest[..1], const { &[b"q", TOO_LARGE_HINT.as_bytes()] })
+            }
             (b"get" | b"gets", keys @ [_, ..]) => (keys, &[]),
             (b"gat" | b"gats", [expiry, ..]) if parse_integer(expiry).is_none() => return write_line(BAD_EXPIRY),
             (b"gat" | b"gats", [_]) => return write_line("END\r\n"),
@@ -372,7 +377,7 @@ impl Session {
         let row = usize::from(row.id);
         stats.count(row, CommandOutcome::Replied, 1);
         stats.time(row, &stages, 1);
-        if node.tracer.is_on() || stages.total() >= node.slow.bounds().took {
+        if node.is_observed(&stages) {
             self.show(node, &CompletedRequest { verb: name, keys, data, stages });
         }
         RequestOutcome::Done

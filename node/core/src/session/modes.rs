@@ -129,6 +129,10 @@ impl Request<'_> {
             () if command.internal_flags.has(InternalFlags::NOT_QUEUED) => {
                 Err(WireError::Other("ERR Command not allowed inside a transaction".into()))
             }
+            // The cluster agrees on the libraries after the atomic part, which would call the old function.
+            () if transaction.changes_functions && command.name.starts_with("fcall") => Err(WireError::Other(
+                "ERR FCALL cannot follow a change of the libraries in one transaction: change them before MULTI".into(),
+            )),
             () if is_full => {
                 let key = command.first_key(self.args).unwrap_or_default();
                 routed.and(Err(self.view.by_key().out_of_memory(state.context.database, key)))
@@ -140,6 +144,7 @@ impl Request<'_> {
         }
 
         transaction.is_plain &= command.is_plain();
+        transaction.changes_functions |= command.container() == Some("function") && command.is_write();
         transaction.selected = selected_by(self.view, command, self.args).or(transaction.selected);
         if let Some(client) = &state.client {
             client.queued.store(transaction.requests.len() as u32 + 1, Relaxed);

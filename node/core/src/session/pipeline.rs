@@ -11,12 +11,13 @@ use super::survey::{Unit, Way};
 use super::{OUTPUT_BYTES_MAX, Replies, Session, Step};
 use crate::gateway::{self, PendingReply};
 use crate::job::{Job, JobState};
-use crate::node::Node;
+use crate::node::{Finished, Node};
 use crate::round::coordinator::Part;
 use crate::round::pipeline::{Needs, PipelineReplies, Run, UNITS_MAX};
 use crate::round::plan::{Plan, Unread};
 use crate::round::tasks::RoundContext;
 use dcache_commands::{Command, Routing, keys_of};
+use dcache_keyspace::events::WatchReason;
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
@@ -167,6 +168,9 @@ impl Session {
                 Forwarded::NotRun => break,
             }
 
+            if common.node.keyspace.events.has(WatchReason::MONITORED) {
+                self.request_of(common, parsed, args).show(&self.state);
+            }
             self.observe(common, parsed, args, &out[start..]);
             *consumed += parsed.bytes();
             next += 1;
@@ -183,15 +187,13 @@ impl Session {
     }
 
     fn forward_run(&mut self, common: &Common<'_>, input: &[u8]) -> Pipelined {
-        let Common { node, bounds, .. } = *common;
         let state = &self.state;
         let first = self.batch.position();
 
         let is_special = state.is_special && state.has_special_mode();
         let is_usual = !is_special && state.replies == Replies::All && state.queued_claim.is_none();
-        // These need every request on its own.
-        let is_observed = node.keyspace.events.are_requests_watched() || bounds.are_exact() || node.tracer.is_on();
-        if first < self.batch.forwards_from || !is_usual || is_observed || self.paused_since.is_some() {
+        let is_paused = common.node.keyspace.events.has(WatchReason::PAUSED);
+        if first < self.batch.forwards_from || !is_usual || is_paused || self.paused_since.is_some() {
             return Pipelined::No;
         }
 
@@ -445,7 +447,9 @@ impl Session {
         };
 
         let notes_writes = node.notes_remote_writes();
-        let mut is_slow = stages.total() >= bounds.took;
+        let is_observed = stages.total() >= bounds.took;
+        let logs_all = node.slow.bounds().are_exact();
+        let mut is_first = true;
         let mut alike: Option<(&Command, u64)> = None;
         for (result, (parsed, request)) in sent.results.iter().zip(self.batch.remaining_bytes(input)) {
             let Some(command) = parsed.command.filter(|_| *result != Forwarded::NotRun) else { continue };
@@ -460,13 +464,16 @@ impl Session {
             // The time of a transaction counts towards its `EXEC`.
             if let Forwarded::Fixed(_) = result {
                 stats.record(command.id.into(), Duration::ZERO, CommandOutcome::Replied, 1);
+                if is_observed && parsed.place.is_some() {
+                    node.finish_part(Finished::new(Some(&self.client), command, args(), Stages::default()));
+                }
                 continue;
             }
 
-            // The requests were slow together, so the first stands for all.
-            if std::mem::take(&mut is_slow) {
-                node.note_spike(command, stages.total());
-                node.note_slow(&self.client, command, args(), stages);
+            // The requests were slow together, so the first stands for all in the slow log.
+            if is_observed {
+                let is_logged = std::mem::take(&mut is_first) || logs_all;
+                node.finish(Finished { is_logged, ..Finished::new(Some(&self.client), command, args(), stages) });
             }
 
             if let Some(finished) = alike.take_if(|(last, _)| last.id != command.id) {

@@ -150,6 +150,7 @@ impl Session {
                 let result = run(&mut context.keys());
                 if node.keyspace.events.has_subscribers() {
                     node.notifier().after_command(command, args, true);
+                    out.hold_until(start.offset, node.replication().wait_for_events().filter(|_| command.is_write()));
                 }
                 stats.record_partition(view.partition_of(place.slot).index());
                 node.blocking.queue_wakeups(command, args, &mut state.ready);

@@ -1,7 +1,7 @@
 //! Request timing. Up to 16 consecutive requests with the same command share one pair of clock reads, and slow requests
 //! go to the slow log.
 
-use crate::node::Node;
+use crate::node::{Finished, Node};
 use dcache_commands::{Command, InternalFlags, Routing};
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_replication::commit_wait::CommitWait;
@@ -9,7 +9,7 @@ use dcache_state::clients::Client;
 use dcache_state::clients::traced::TracedRequest;
 use dcache_state::clients::wire_format::WireFormat;
 use dcache_state::monitoring::held::{HeldRequest, kept_request};
-use dcache_state::monitoring::slow::{Bounds, Measurement};
+use dcache_state::monitoring::slow::Bounds;
 use dcache_state::monitoring::stages::Stages;
 use dcache_state::monitoring::stats::{CommandOutcome, WorkerStats};
 use std::ops::Range;
@@ -220,7 +220,6 @@ impl<'a> Span<'a> {
 #[cold]
 pub(super) fn note_slow(node: &Node, client: &Client, slow: SlowSuspect, input: &[u8]) {
     let SlowSuspect { command, stages, at, traced } = slow;
-    node.note_spike(command, stages.total());
 
     let mut parser = Parser::new(Limits::default());
     let mut request = input.get(at).unwrap_or_default();
@@ -228,15 +227,10 @@ pub(super) fn note_slow(node: &Node, client: &Client, slow: SlowSuspect, input: 
         request = &request[consumed..];
     }
 
-    if node.tracer.is_on() {
-        node.trace(client, command, parser.args(request), stages);
-    }
-    match &traced {
-        // The commands in a transaction are logged individually.
-        _ if command.internal_flags.has(InternalFlags::EXEC) => {}
-        Some(_) => _ = node.log_slow(client, command, parser.args(request), Measurement::Took(stages)),
-        None => node.note_slow(client, command, parser.args(request), stages),
-    }
+    // The commands in a transaction are logged individually.
+    let is_logged = !command.internal_flags.has(InternalFlags::EXEC);
+    let finished = Finished::new(Some(client), command, parser.args(request), stages);
+    node.finish(Finished { has_span: traced.is_some(), is_logged, ..finished });
 
     if let Some(traced) = &traced {
         node.end_span(traced, stages);

@@ -31,7 +31,7 @@ impl Request<'_> {
         state: &mut ClientState,
         out: &mut ReplyBuffer,
     ) -> Result<Option<PendingReply>, WireError> {
-        let Some(transaction) = state.transaction.take() else { return Ok(None) };
+        let Some(mut transaction) = state.transaction.take() else { return Ok(None) };
         if transaction.has_failed {
             state.end_transaction();
             return Err(WireError::Other("EXECABORT Transaction discarded because of previous errors.".into()));
@@ -57,6 +57,9 @@ impl Request<'_> {
         }
 
         let request_places = self.request_places(&place, false, state, &transaction);
+        if footprint.needs_thread {
+            transaction::resolve_scripts(&mut transaction.requests);
+        }
         state.end_transaction();
 
         let together = || together_of(&transaction, &request_places);
@@ -204,6 +207,7 @@ impl Request<'_> {
         ran?;
         if self.node.keyspace.events.has_subscribers() {
             self.node.notifier().publish_key_events();
+            out.hold_until(start.offset, self.node.replication().wait_for_events());
         }
 
         if request_places.iter().any(|request_place| *request_place != RequestPlace::Together) {

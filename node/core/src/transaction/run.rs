@@ -10,9 +10,10 @@
 
 use super::{Footprint, NOT_A_REQUEST, number_of, selected_by, with_request};
 use crate::handlers::run::run_beyond_reply_limit;
-use crate::isolation::{LARGE_BYTES, is_refusal, is_undone};
-use crate::node::Node;
+use crate::isolation::{LARGE_BYTES, is_refusal};
+use crate::node::{Finished, Node};
 use crate::route;
+use crate::write_scope::{Undo, WriteScope};
 use dcache_commands::{Command, Gather, InternalFlags, Routing, keys_of, written_keys};
 use dcache_protocol::PartitionId;
 use dcache_protocol::error::WireError;
@@ -20,13 +21,11 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::clients::Client;
-use dcache_state::monitoring::slow::Measurement;
 use dcache_state::monitoring::stages::Stages;
 use dcache_state::monitoring::stats::CommandOutcome;
 use dcache_state::view::View;
 use std::cell::OnceCell;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// A transaction that is about to run on this node.
 pub(crate) struct LocalTransaction<'a> {
@@ -90,17 +89,7 @@ impl LocalTransaction<'_> {
             .then(footprint)
             .is_some_and(|all| all.writes && all.spread.strong.is_some());
 
-        let replication = self.node.replication();
-        let grouped = if is_strong || !self.view.has_replicas() { None } else { self.first_written_partition() };
-        let group = grouped.and_then(|partition| replication.open_group(partition));
-
-        let is_logged = is_strong || (grouped.is_some() && group.is_none());
-        let result = replication.write_log.as_mini_transaction(|| self.run_whole(is_logged, out, run_one));
-
-        if let Some(group) = group {
-            replication.close_group(group);
-        }
-        result
+        self.scope(is_strong).run(self.node, out, |out| self.run_requests(false, out, run_one))
     }
 
     /// Fails if a request would write to a clean partition. All such partitions are then marked dirty together.
@@ -140,25 +129,21 @@ impl LocalTransaction<'_> {
         })
     }
 
-    /// Runs the requests, with undo data if the node may refuse one or if that data `is_logged`.
-    fn run_whole(&self, is_logged: bool, out: &mut ReplyBuffer, run_one: &mut RunOne<'_>) -> Result<(), WireError> {
+    fn scope(&self, is_strong: bool) -> WriteScope {
         let may_not_fit = self.requests.iter().any(|request| request.len() > LARGE_BYTES);
-        let needs_undo = is_logged || may_not_fit || self.view.may_refuse_writes();
+        let needs_undo = may_not_fit || self.view.may_refuse_writes();
 
         // A flush cannot be undone, so a later refusal is that command's own error, as in Redis.
-        let can_undo = || self.all(|command, _, _| !command.internal_flags.has(InternalFlags::FLUSHES));
-        if !needs_undo || !can_undo() {
-            return self.run_requests(false, out, run_one);
-        }
+        let flushes = || !self.all(|command, _, _| !command.internal_flags.has(InternalFlags::FLUSHES));
+        let undo = match () {
+            () if (needs_undo || self.view.has_replicas() || is_strong) && flushes() => Undo::Impossible,
+            () if is_strong => Undo::Logged,
+            () if needs_undo => Undo::Local,
+            () => Undo::None,
+        };
 
-        let mut events = Vec::new();
-        let run = |out: &mut ReplyBuffer| self.run_requests(false, out, run_one);
-        let result = self.node.run_with_undo(is_logged, &mut events, out, run);
-
-        if !is_undone(&result) {
-            self.node.notifier().publish_held_events(events.into_iter());
-        }
-        result
+        let group = if is_strong || !self.view.has_replicas() { None } else { self.first_written_partition() };
+        WriteScope { group, undo, is_committed: false }
     }
 
     /// Runs the requests without checking their keys. If `can_undo` is set, it may fail after some of them have
@@ -240,20 +225,14 @@ impl LocalTransaction<'_> {
         let outcome = if has_failed { CommandOutcome::Failed } else { CommandOutcome::Replied };
         stats.record(usize::from(queued.command.id), took, outcome, 1);
         if took >= self.node.slow.bounds().took {
-            self.note_slow(queued, took);
+            self.node.finish_part(Finished::new(
+                self.client.as_deref(),
+                queued.command,
+                queued.args,
+                Stages::run(took),
+            ));
         }
         Ok(())
-    }
-
-    #[cold]
-    fn note_slow(&self, queued: &QueuedRequest<'_>, took: Duration) {
-        let stages = Stages::run(took);
-        match &self.client {
-            Some(client) => self.node.note_slow(client, queued.command, queued.args, stages),
-            None => {
-                self.node.slow.note(Measurement::Took(stages), self.node.wall_ms(), queued.args.iter(), "", "");
-            }
-        }
     }
 
     /// Returns whether this node serves all keys, and can run any flush. It still owns a partition that it has parked

@@ -412,6 +412,11 @@ impl Stripe {
     pub fn count_gone(&mut self, slot: u16, hash: u64, word: Word, cause: Cause) {
         if cause == Cause::Invalidated {
             self.note_invalid_removal(word);
+        } else if cause == Cause::Expired
+            && let Some(journal) = self.watch.journal.get()
+        {
+            let bytes = self.bytes_at(word);
+            journal.expired(slot, Layout::read(bytes).expires_at_ms(bytes));
         }
 
         let namespace = self.namespace_of(word);

@@ -255,8 +255,13 @@ impl Notifier<'_> {
     fn spread(&self, channel: &[u8], message: &[u8]) {
         let bucket = bucket_of(SubscriptionKind::Channel, channel);
         let is_interested = |peer: &&mut Peer| peer.may_want(SubscriptionKind::Channel, bucket, channel);
+        let mut number = None;
         for peer in self.interests.peers.lock().values_mut().filter(is_interested) {
             peer.queue.put(Entry::new(Kind::Event, channel, message));
+            if peer.keeps_up() {
+                let number = *number.get_or_insert_with(|| self.keyspace.events.deliveries.begin());
+                peer.await_event(number, self.now());
+            }
         }
 
         self.deliver(SubscriptionKind::Channel, channel, message);

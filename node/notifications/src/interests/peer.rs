@@ -2,6 +2,7 @@
 //!
 //! The state follows the peer's process in this node's view, and never the requests that arrive.
 
+use super::awaited_events::AwaitedEvents;
 use super::contact::{Contact, lapse_timeout};
 use super::interest::Interest;
 use super::queue::{Entry, Kind, Queue};
@@ -26,6 +27,7 @@ pub(super) struct Peer {
     /// The clients that wait for the peer to acknowledge this node's interest, each with the generation that it needs.
     pub unconfirmed: Vec<(u64, Arc<Receipt>)>,
     pub queue: Queue,
+    pub awaited_events: AwaitedEvents,
     pub contact: Contact,
     /// The time of the peer's last request that can have made it current (`contact.rs`).
     vouched_at: Duration,

@@ -81,6 +81,7 @@ impl Notifier<'_> {
             requests.extend(sender.next_request(id, process, peer));
         }
         drop(sender);
+        self.settle_events(&mut peers);
         drop(peers);
         drop(own);
 
@@ -121,6 +122,7 @@ impl Notifier<'_> {
         }
 
         let is_new = !was_confirmed && peer.confirmed.is_some();
+        self.settle_events(&mut peers);
         drop(peers);
 
         if is_new {

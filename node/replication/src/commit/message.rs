@@ -8,6 +8,9 @@
 //! response   (length u32 │ RESP reply)* │ number u32 │ status u8
 //! ```
 //!
+//! A step that only locks responds with the earliest instant that its participant can serve, as a u64 in place of the
+//! replies.
+//!
 //! Integers are little-endian. A reply of length 0 stands for a call whose partition the node has lost.
 
 use super::clock::FrozenClock;
@@ -175,7 +178,7 @@ pub struct Step<'a> {
     pub commits: bool,
     /// The slots, watched keys and calls of this step.
     pub work: Work<&'a [u8]>,
-    /// The time of the script that makes the calls.
+    /// The time that the calls see.
     pub clock: Option<FrozenClock>,
 }
 
@@ -186,8 +189,8 @@ pub enum Message<'a> {
     Batch(&'a [u8]),
     /// One step of a round.
     Step(Step<'a>),
-    /// Asks a decider to commit.
-    Commit(RoundId, Option<Anchor>, Cut),
+    /// Asks a decider to commit. Its deferred calls then see the given time.
+    Commit(RoundId, Option<Anchor>, Cut, Option<FrozenClock>),
     /// Like `Commit`, and lets the anchor's primary release that partition's keys at once.
     CommitAndRelease(RoundId, Anchor),
     /// Announces the outcome.
@@ -215,7 +218,7 @@ impl<'a> Message<'a> {
             Message::Step(step) => {
                 (1, step.id, step.deciders.anchor(), step.probe_timeout.as_millis() as u32, step.work)
             }
-            Message::Commit(id, anchor, cut) => (2, *id, *anchor, cut.0, Work::default()),
+            Message::Commit(id, anchor, cut, _) => (2, *id, *anchor, cut.0, Work::default()),
             Message::Finish(id, cut) => (3, *id, None, cut.0, Work::default()),
             Message::Query(id, anchor) => (4, *id, *anchor, 0, Work::default()),
             Message::Probe(id) => (5, *id, None, 0, Work::default()),
@@ -230,6 +233,9 @@ impl<'a> Message<'a> {
 
         if let Message::Relay(_, _, decider) = self {
             out.put_u64_le(decider.0);
+        }
+        if let Message::Commit(.., Some(clock)) = self {
+            clock.encode(&mut out);
         }
         if let Message::Step(step) = self {
             out.extend([step.locking as u8, step.timing as u8, step.is_first.into(), step.commits.into()]);
@@ -259,7 +265,7 @@ impl<'a> Message<'a> {
         let number = rest.try_get_u32_le().ok()?;
         match kind {
             1 => Step::decode(id, anchor, Duration::from_millis(number.into()), rest).map(Message::Step),
-            2 => Some(Message::Commit(id, anchor, Cut(number))),
+            2 => Some(Message::Commit(id, anchor, Cut(number), FrozenClock::decode(rest))),
             3 => Some(Message::Finish(id, Cut(number))),
             4 => Some(Message::Query(id, anchor)),
             5 => Some(Message::Probe(id)),

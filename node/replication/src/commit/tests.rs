@@ -67,7 +67,7 @@ fn messages_round_trip_and_truncations_are_rejected() {
     for message in [
         step(Deciders::Nodes(vec![NodeId(8), NodeId(9)])),
         step(Deciders::Anchor(anchor)),
-        Message::Commit(ID, Some(anchor), Cut::COMMIT),
+        Message::Commit(ID, Some(anchor), Cut::COMMIT, None),
         Message::CommitAndRelease(ID, anchor),
         Message::Finish(ID, Cut(6)),
         Message::Query(ID, None),

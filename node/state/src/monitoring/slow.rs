@@ -44,10 +44,8 @@ pub enum SlowLogKind {
 /// A request's duration or size, which is compared with a log's threshold to decide whether the request is logged.
 #[derive(Clone, Copy, Debug)]
 pub enum Measurement {
-    /// The time of each stage.
-    Took(Stages),
-    /// The timing of a request that waited for replication, and the replica that acknowledged last.
-    Replicated(Stages, Option<NodeId>),
+    /// The time of each stage, and the replica that acknowledged last if the reply waited for replicas.
+    Took(Stages, Option<NodeId>),
     /// The size of the request.
     RequestBytes(usize),
     /// The size of the reply.
@@ -220,9 +218,7 @@ impl SlowLogs {
         name: &str,
     ) -> bool {
         let (bounded_by, value, stages) = match measured {
-            Measurement::Took(stages) | Measurement::Replicated(stages, _) => {
-                (SlowLogKind::Slow, micros(stages.total()), Some(stages))
-            }
+            Measurement::Took(stages, _) => (SlowLogKind::Slow, micros(stages.total()), Some(stages)),
             Measurement::RequestBytes(bytes) => (SlowLogKind::LargeRequest, bytes as u64, None),
             Measurement::ReplyBytes(bytes) => (SlowLogKind::LargeReply, bytes as u64, None),
         };
@@ -234,8 +230,7 @@ impl SlowLogs {
 
         let has_only_waited = stages.is_some_and(|stages| !self.is_over(SlowLogKind::Slow, micros(stages.run)));
         let kind = if has_only_waited { SlowLogKind::Waited } else { bounded_by };
-        let slowest_replica =
-            if let Measurement::Replicated(_, slowest_replica) = measured { slowest_replica } else { None };
+        let slowest_replica = if let Measurement::Took(_, slowest_replica) = measured { slowest_replica } else { None };
 
         let log = &self.logs[kind as usize];
         let id = log.next_id.fetch_add(1, Relaxed);

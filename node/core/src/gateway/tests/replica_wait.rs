@@ -138,17 +138,27 @@ fn uncounted_switchover_of_older_level_is_harmless() {
 
 #[test]
 fn scripts_and_flushes_cover_every_partition() {
-    let all = usize::from(fixture::PARTITIONS);
-    for (args, partitions) in
-        [(&["EVAL", "return 1", "1", "a"][..], all), (&["FLUSHALL"], all), (&["EVAL_RO", "return 1", "1", "a"], 0)]
-    {
+    for args in [&["EVAL", "return 1", "1", "a"][..], &["FLUSHALL"]] {
         let (cluster, _) = replicated();
         let mut client = gateway(&cluster);
         write(&mut client, args);
 
         let pending_reply = open(&mut client, &["WAIT", "1", "0"]);
-        assert_eq!(pending_reply.sub_requests.iter().map(polled).sum::<usize>(), partitions, "{args:?}");
+        assert_eq!(
+            pending_reply.sub_requests.iter().map(polled).sum::<usize>(),
+            usize::from(fixture::PARTITIONS),
+            "{args:?}"
+        );
     }
+}
+
+#[test]
+fn read_only_script_covers_no_partition() {
+    let (cluster, _) = replicated();
+    let mut client = gateway(&cluster);
+    write(&mut client, &["EVAL_RO", "return 1", "1", "a"]);
+
+    assert_eq!(client.send(b"WAIT 1 0\r\n"), b":1\r\n");
 }
 
 #[test]

@@ -2,13 +2,21 @@
 
 use super::*;
 use dcache_cluster::metadata::Metadata;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// The source of terms. Each primary has its own.
+static TERMS: AtomicU64 = AtomicU64::new(1);
 
 /// Returns a cluster of three nodes in which node `owner_of(number)` owns each partition, and which stores `keys`.
 ///
 /// Two such clusters stand for one before and after a change of primaries: they have the same keys in other processes.
 fn cluster_with(keys: &BTreeSet<String>, owner_of: fn(usize) -> usize) -> Cluster {
     let table = (0..usize::from(fixture::PARTITIONS)).map(|number| fixture::held_by(owner_of(number))).collect();
-    let metadata = Metadata { table, ..fixture::metadata(3) };
+    let mut metadata = Metadata { table, ..fixture::metadata(3) };
+    for partition in metadata.table.iter_mut() {
+        partition.term = TERMS.fetch_add(1, Relaxed);
+    }
+
     let cluster = Cluster::of((0..3).map(|number| fixture::node(number, &metadata)).collect());
 
     store(&cluster, keys);

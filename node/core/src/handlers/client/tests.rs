@@ -148,6 +148,21 @@ fn gateway_pauses_clients_of_all_nodes() {
 }
 
 #[test]
+fn pause_ends_with_the_node_that_received_it() {
+    let cluster = Cluster::new(3);
+    assert_eq!(cluster.client(0, ListenerKind::Gateway).request("CLIENT PAUSE 10000 WRITE"), "+OK|");
+
+    let mut metadata = fixture::metadata(3);
+    for (stopped, is_paused) in [(1, true), (0, false)] {
+        metadata.epoch.0 += 1;
+        metadata.nodes.get_mut(&fixture::id(stopped)).expect("a member").state = dcache_protocol::NodeState::Down;
+        cluster.publish(&metadata);
+
+        assert_eq!(paused_nodes(&cluster)[2], is_paused);
+    }
+}
+
+#[test]
 fn cluster_port_pauses_only_its_node() {
     let cluster = Cluster::new(3);
     assert_eq!(cluster.client(0, ListenerKind::Cluster).request("CLIENT PAUSE 10000"), "+OK|");

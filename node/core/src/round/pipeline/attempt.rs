@@ -102,6 +102,7 @@ impl Attempt {
 
     /// Adds the calls of those `runs` that follow the known ones. No call may have been sent yet.
     pub fn extend(&mut self, runs: &[Run]) {
+        self.round.has_one_instant = runs.iter().any(|run| run.needs.has_compound);
         self.round.has_scripts |= runs.iter().any(|run| run.needs.has_script);
 
         let added = &runs[self.runs..];

@@ -2,7 +2,7 @@
 
 use super::refusals::nodes_without_eviction;
 use super::{keys, pipeline};
-use crate::tests::fixture::{Cluster, hold};
+use crate::tests::fixture::{Cluster, hold, pass};
 use dcache_state::clients::listener_kind::ListenerKind::Gateway;
 use std::time::Duration;
 
@@ -56,4 +56,25 @@ fn ttl_starts_once_a_transaction_has_all_locks() {
         assert_eq!(client.finish(exec), "*2|:1|+OK|");
         assert_eq!(client.call(&["GET", &keys[leased]]), "$1\r\nv\r\n", "lease on {leased}, lock on {locked}");
     }
+}
+
+#[test]
+fn keys_with_one_deadline_exist_together() {
+    let [a, b, c] = keys();
+    let cluster = nodes_without_eviction(3);
+    let mut client = cluster.client(0, Gateway);
+    pipeline(&mut client, &format!("MULTI|SET {a} v PX 10|SET {b} v PX 10|EXEC"));
+
+    // The local step runs before the deadline, and the other node removes its key before the step arrives there.
+    pipeline(&mut client, &format!("MULTI|EXISTS {a}|EXISTS {b}|INCR {c}"));
+    let exec = client.start(&["EXEC"]);
+    cluster.poll_rounds();
+    pass(Duration::from_millis(15));
+    cluster.nodes[1]
+        .engine()
+        .lock(dcache_protocol::slot_of(b.as_bytes()).number())
+        .remove(0, b.as_bytes(), cluster.nodes[1].unix_ms())
+        .expect("the node serves the key");
+
+    assert_eq!(client.finish(exec), "*3|:0|:0|:1|");
 }

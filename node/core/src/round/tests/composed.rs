@@ -209,3 +209,16 @@ fn clients_cannot_call_internal_commands() {
     let script = "return redis.call('dcache.remove', 'del', 'DEL', 'k')";
     assert!(client.call(&["EVAL", script, "0"]).starts_with("-ERR Unknown Redis command"));
 }
+
+#[test]
+fn rename_that_would_evict_is_refused() {
+    let [a, b, _] = super::keys();
+    let cluster = Cluster::new(3);
+    let mut client = cluster.client(0, Gateway);
+    let bytes = cluster.nodes[0].engine().limit_bytes() as usize / 4;
+    assert_eq!(client.call(&["SET", &a, &"v".repeat(bytes)]), "+OK\r\n");
+
+    let reply = client.call(&["RENAME", &a, &b]);
+    assert!(reply.starts_with("-OOM a value of") && reply.contains("hash tag"), "{reply}");
+    assert_eq!(client.call(&["STRLEN", &a]), format!(":{bytes}\r\n"));
+}

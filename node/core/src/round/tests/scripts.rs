@@ -194,3 +194,28 @@ fn aborted_writes_are_undone_before_scripts_rerun() {
         cluster.run_until(|| started.pending_reply.is_ready());
     }
 }
+
+#[test]
+fn transaction_sees_the_scripts_that_it_loads_and_flushes() {
+    let [_, b, c] = super::keys();
+    let cluster = Cluster::new(3);
+    let mut client = cluster.client(0, Gateway);
+    let sum = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+
+    for rest in [String::new(), format!("|SET {b} v|SET {c} v")] {
+        let requests =
+            format!("MULTI|SCRIPT FLUSH|EVALSHA {sum} 1 {b}|SCRIPT LOAD 'return 1'|EVALSHA {sum} 1 {b}{rest}|EXEC");
+        let reply = super::pipeline(&mut client, &requests);
+
+        assert!(reply.contains("|+OK|-NOSCRIPT"), "{reply}");
+        assert!(reply.contains(&format!("|{sum}|:1|")), "{reply}");
+    }
+}
+
+#[test]
+fn function_call_cannot_follow_a_load_in_one_transaction() {
+    let cluster = Cluster::new(3);
+    let reply = super::pipeline(&mut cluster.client(0, Gateway), "MULTI|FUNCTION DELETE old|FCALL f 0|EXEC");
+
+    assert!(reply.contains("|-ERR FCALL cannot follow") && reply.contains("|-EXECABORT"), "{reply}");
+}

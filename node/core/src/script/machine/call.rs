@@ -2,6 +2,7 @@
 
 use super::{Argument, RESTART, RunningScript, ScriptHost, ScriptRequest, ScriptRules};
 use crate::job::AbortReason;
+use crate::node::Finished;
 use crate::route::Route;
 use crate::script::execute::Execution;
 use dcache_commands::{self as command, Command, Flags, InternalFlags, Routing};
@@ -138,7 +139,12 @@ impl ScriptHost {
         if let Some(begun) = begun
             && let Some(client) = node.clients().find(job.request().context.client)
         {
-            node.note_slow(&client, command, args, Stages::run(node.now().saturating_sub(begun)));
+            node.finish_part(Finished::new(
+                Some(&client),
+                command,
+                args,
+                Stages::run(node.now().saturating_sub(begun)),
+            ));
         }
         result.map(|()| None)
     }

@@ -13,6 +13,7 @@
 
 use super::read::{MemcachedRequest, NextInInput};
 use super::{KeyCommand, RequestOutcome, Session};
+use crate::memcached::TOO_LARGE_HINT;
 use crate::memcached::binary::{NO_SASL_LOGIN, Operation, split_at_byte};
 use crate::memcached::{FROM_BINARY, KEY_BYTES_MAX, TOO_LARGE, VALUE_BYTES_MAX, VERSION};
 use crate::node::Node;
@@ -125,7 +126,7 @@ impl Session {
                         return RequestOutcome::Done;
                     }
                     // Delete the old value, so that clients do not mistake it for the new one.
-                    (verb, args, tail) = ("md", "q".into(), TOO_LARGE);
+                    (verb, args, tail) = ("md", format!("q {TOO_LARGE_HINT}"), TOO_LARGE);
                 }
                 let command = KeyCommand {
                     name: name.as_bytes(),

@@ -1,7 +1,7 @@
 //! Reports memcached requests in traces, the slow log and the error table, as the equivalent Redis commands.
 
 use super::Session;
-use crate::node::Node;
+use crate::node::{Finished, Node};
 use dcache_commands::find;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
@@ -35,10 +35,7 @@ impl Session {
         let Ok(Progress::Request { .. }) = parser.parse(&request) else { return };
         let args = parser.args(&request);
         let Some(command) = find(args) else { return };
-        if node.tracer.is_on() {
-            node.trace(&self.client, command, args, completed.stages);
-        }
-        node.note_slow(&self.client, command, args, completed.stages);
+        node.finish(Finished::new(Some(&self.client), command, args, completed.stages));
     }
 
     /// Records `reply` in the error statistics if it is an error.

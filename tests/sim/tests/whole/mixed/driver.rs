@@ -24,6 +24,7 @@ use dcache_protocol::resp::reply::Version;
 use dcache_protocol::resp::value::Value;
 use dcache_protocol::{Consistency, Persist};
 use dcache_sim::random::Random;
+use std::borrow::Cow;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -367,6 +368,7 @@ impl Driver {
         }
 
         for (unit, outcome) in units.iter().zip(&outcomes) {
+            let unit = &*self.with_token_after_takeover(unit, outcome);
             self.note_outcome(client, unit, outcome)?;
             self.oracle.check(unit, outcome, self.context(client, unit, outcome, span, &permits))?;
             self.observers.expect_events(self.oracle.events.take(), unit, &self.workload.keys);
@@ -374,6 +376,16 @@ impl Driver {
 
         self.observers.note_awaited();
         Ok(outcomes)
+    }
+
+    /// Lets a `cas` fail during an incident, because a new primary does not know the default IDs of the old one.
+    fn with_token_after_takeover<'a>(&self, unit: &'a Unit, outcome: &Outcome) -> Cow<'a, Unit> {
+        let mut unit = Cow::Borrowed(unit);
+        let has_failed = unit.form == Form::Memcached && *outcome == Outcome::Replied(memcached::parse(b"EXISTS\r\n"));
+        if has_failed && !self.causes.incidents.is_empty() {
+            unit.to_mut().commands[0][memcached::TOKEN_AT] = memcached::OUTDATED_TOKEN.into();
+        }
+        unit
     }
 
     /// Returns a new client that can send `unit`.
@@ -397,17 +409,19 @@ impl Driver {
         let keys = unit.keys.clone();
 
         let mut has_stored = false;
-        for unit in self.workload.memcached_cas(&unit, &id) {
+        for mut unit in self.workload.memcached_cas(&unit, &id) {
             if self.is_in_doubt || client.connection.is_closed() {
                 break;
             }
 
-            let outcomes = self.run_units(&mut client, std::slice::from_ref(&unit)).await?;
-            let is_stored = outcomes[0] == Outcome::Replied(memcached::parse(b"STORED\r\n"));
-            if is_stored && has_stored && unit.commands[0][0] == "cas" && self.causes.incidents.is_empty() {
-                return Err(format!("outdated token: {unit} has replaced a later write"));
+            if unit.commands[0][0] == "cas" {
+                let token = if has_stored { memcached::OUTDATED_TOKEN } else { memcached::CURRENT_TOKEN };
+                unit.commands[0][memcached::TOKEN_AT] = token.into();
             }
-            has_stored |= is_stored && unit.keys == keys;
+
+            let outcomes = self.run_units(&mut client, std::slice::from_ref(&unit)).await?;
+            let [Outcome::Replied(reply)] = &outcomes[..] else { break };
+            has_stored |= memcached::has_stored(reply) && unit.keys == keys;
         }
         Ok(())
     }

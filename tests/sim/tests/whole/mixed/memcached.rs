@@ -10,6 +10,13 @@ const STORAGE_COMMANDS: [&str; 6] = ["set", "add", "replace", "append", "prepend
 /// The position of the data's length among the words of a storage command.
 const LENGTH_AT: usize = 4;
 
+/// The position of the token among the words of `cas`.
+pub const TOKEN_AT: usize = 4;
+
+/// The model's stand-ins for a token, which differs from server to server.
+pub const CURRENT_TOKEN: &str = "current";
+pub const OUTDATED_TOKEN: &str = "0";
+
 /// The error of a command that has run. Any other `SERVER_ERROR` reports a failure of the cluster.
 const WRONG_TYPE: &str = "the key holds a Redis value";
 
@@ -42,6 +49,24 @@ pub fn parse(response: &[u8]) -> Value {
 pub fn cas_id(reply: &Value) -> Option<String> {
     let header = std::str::from_utf8(reply.as_slice()?.first()?.as_bytes()?).ok()?;
     header.strip_prefix("VALUE ")?.split(' ').nth(3).map(String::from)
+}
+
+/// Removes the CAS IDs from the reply to `gets`.
+pub fn remove_cas_ids(reply: &mut Value) {
+    let Value::Array(lines) = reply else { return };
+    for line in lines.iter_mut().step_by(2) {
+        if let Value::Bulk(header) = line
+            && header.starts_with(b"VALUE ")
+        {
+            header.truncate(header.iter().rposition(|byte| *byte == b' ').unwrap_or(0));
+        }
+    }
+}
+
+/// Returns whether a command with this reply has given its key a new CAS ID.
+pub fn has_stored(reply: &Value) -> bool {
+    let first_line = reply.as_slice().and_then(|lines| lines.first()?.as_bytes()).unwrap_or_default();
+    first_line == b"STORED" || first_line.first().is_some_and(u8::is_ascii_digit)
 }
 
 fn failure_in(line: &[u8]) -> Option<String> {

@@ -143,9 +143,7 @@ impl Reference {
 
         let reply = match unit.form {
             Form::Blocking => self.run_without_blocking(unit),
-            Form::Memcached => {
-                memcached::parse(&self.exchange(ListenerKind::Memcached, &memcached::encode(&unit.commands[0])))
-            }
+            Form::Memcached => self.run_memcached(unit.commands[0].clone()),
             _ if unit.is_restricted => self.send_restricted(&unit.requests).pop().expect("a reply"),
             _ => self.send(&unit.requests).pop().expect("a reply"),
         };
@@ -160,6 +158,7 @@ impl Reference {
         for (command, part) in unit.parts(&mut reply) {
             match (&*command[0], &*part) {
                 ("DUMP", Value::Bulk(payload)) => *part = self.decode(payload),
+                ("gets", _) => memcached::remove_cas_ids(part),
                 (name, _) => normalize(name, part),
             }
         }
@@ -170,6 +169,18 @@ impl Reference {
     pub fn decode(&mut self, payload: &[u8]) -> Value {
         self.restore("decoded", 0, payload);
         self.take_contents("decoded")
+    }
+
+    fn run_memcached(&mut self, mut command: Args) -> Value {
+        if command[0] == "cas" && command[memcached::TOKEN_AT] == memcached::CURRENT_TOKEN {
+            // Unlike `gets`, `me` does not count as an access.
+            let details = self.exchange(ListenerKind::Memcached, format!("me {}\r\n", command[1]).as_bytes());
+            let details = String::from_utf8_lossy(&details);
+            let token = details.split(' ').find_map(|word| word.strip_prefix("cas="));
+            command[memcached::TOKEN_AT] = token.unwrap_or(memcached::OUTDATED_TOKEN).into();
+        }
+
+        memcached::parse(&self.exchange(ListenerKind::Memcached, &memcached::encode(&command)))
     }
 
     fn run_without_blocking(&mut self, unit: &Unit) -> Value {
@@ -313,11 +324,11 @@ fn field(info: &Value, name: &str) -> Value {
 #[cfg(test)]
 mod memcached_tests {
     use super::*;
-    use crate::mixed::memcached::{cas_id, parse};
+    use crate::mixed::memcached::{CURRENT_TOKEN, OUTDATED_TOKEN, parse};
     use crate::mixed::unit::Outcome;
 
     #[test]
-    fn cas_id_survives_reloading_the_reference() {
+    fn only_the_current_token_stores() {
         let mut reference = Reference::new(vec!["k".into()], Version::Resp2);
         let span = Span { start: Duration::ZERO, end: Duration::ZERO };
         let mut entries = vec![None];
@@ -328,9 +339,9 @@ mod memcached_tests {
         };
 
         assert_eq!(run(&["set", "k", "0", "0", "old"]), parse(b"STORED\r\n"));
-        let id = cas_id(&run(&["gets", "k"])).expect("the key exists");
-        assert_eq!(run(&["cas", "k", "0", "0", &id, "new"]), parse(b"STORED\r\n"));
-        assert_eq!(run(&["cas", "k", "0", "0", &id, "newer"]), parse(b"EXISTS\r\n"));
+
+        assert_eq!(run(&["cas", "k", "0", "0", CURRENT_TOKEN, "new"]), parse(b"STORED\r\n"));
+        assert_eq!(run(&["cas", "k", "0", "0", OUTDATED_TOKEN, "newer"]), parse(b"EXISTS\r\n"));
     }
 
     #[test]

@@ -26,6 +26,9 @@ pub const LONG_BLOCK_TIMEOUT: Duration = Duration::from_millis(600);
 /// The number of absent keys that a wide command names before each of its own.
 const ABSENT_KEYS: usize = 120;
 
+/// Parts of the names of commands after which a pipeline waits, because the size of the next replies is unpredictable.
+const ENDS_RUN: [&str; 3] = ["BIT", "SETRANGE", "RAND"];
+
 /// Runs the commands in `ARGV`, each preceded by its length. Its text never changes, so a worker may run it.
 const INTERPRETER: &str = "local replies, at = {}, 1 \
     while at <= #ARGV do \
@@ -198,7 +201,10 @@ impl Workload {
     pub fn single_key_command(&mut self) -> Unit {
         loop {
             let unit = self.single_command();
-            if unit.keys.len() == 1 && unit.is_single_key() {
+            if unit.keys.len() == 1
+                && unit.is_single_key()
+                && !ENDS_RUN.iter().any(|name| unit.commands[0][0].contains(name))
+            {
                 return unit;
             }
         }
@@ -208,8 +214,10 @@ impl Workload {
     fn transaction_with_new_script(&mut self) -> Unit {
         let key = self.any_key();
         let family = self.keys[key].family;
-        let write = self.expand_one(family.writes(), family);
-        let source = format!("{} -- {}", self.source(&[write], 0), self.value());
+        // As in Redis, a script that is refused at its first write fails alone, which the model cannot foresee.
+        let may_be_refused = self.has_limit() || self.features.has(Feature::MinInSync);
+        let call = if may_be_refused { args(&["PING"]) } else { self.expand_one(family.writes(), family) };
+        let source = format!("{} -- {}", self.source(&[call], 0), self.value());
         let digest = data_encoding::HEXLOWER.encode(&Sha1::digest(&source));
 
         let commands = vec![args(&["SCRIPT", "LOAD", &source]), args(&["EVALSHA", &digest, "0"]), self.command()];
