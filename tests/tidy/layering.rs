@@ -82,7 +82,8 @@ fn core_modules_import_downwards() {
         ("job", "script"),
     ];
 
-    let order = "session gateway memcached script job round blocking handlers transaction isolation route node";
+    let order =
+        "session gateway memcached script job round blocking handlers transaction write_scope isolation route node";
     assert_eq!(upward_imports("node/core/src", order), BTreeSet::from(known));
 }
 

@@ -17,8 +17,8 @@ pub const GENERAL: &[(&str, &str)] = &[
     (
         "Multi-key commands",
         "These commands are atomic, as in Redis, wherever their keys are. In an eventual namespace, a failover can \
-         keep a part of one that only sets or deletes evictable values: see dcache help guarantees. Keyspace events \
-         are in order for each node, but not between nodes, which send them separately.",
+         keep a part of one that only sets or deletes evictable values: see dcache help guarantees. The keyspace \
+         events of one command are grouped by node.",
     ),
     (
         "Namespaces",
@@ -114,8 +114,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "client|pause",
         "Lasts at most 24 hours. Requests already in progress between nodes still finish. Keys still expire, because \
          reads and background work delete them regardless of the pause. If a node does not reply, the others stay \
-         paused and the reply is -TRYAGAIN. A node that starts during the pause is not paused. On the cluster port, \
-         it pauses only the receiving node.",
+         paused and the reply is -TRYAGAIN. The pause ends when the receiving node stops, and does not cover a node \
+         that starts during it. On the cluster port, it pauses only the receiving node.",
     ),
     (
         "client|tracking",

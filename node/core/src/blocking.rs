@@ -519,7 +519,6 @@ pub struct Blocked {
 
 /// The result of polling a [`Blocked`] request.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a box would cost every forwarded request an allocation")]
 pub enum Waited {
     /// The client is still blocked.
     Pending(Blocked),

@@ -127,7 +127,6 @@ pub struct PendingReply {
 
 /// The result of [`PendingReply::finish`].
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a box would cost every forwarded request an allocation")]
 pub enum ReplyOutcome {
     /// The reply has been written. It may be sent once the listed log entries are committed, and the latency of the
     /// held requests is recorded at that point.

@@ -30,7 +30,7 @@
 //! class.
 
 pub(crate) mod binary;
-pub(crate) mod cas;
+mod cas;
 pub(crate) mod dump;
 mod meta;
 mod options;

@@ -1,6 +1,7 @@
 //! The [`Node`] type: its shared state, current view, lease and background work.
 
 mod busy;
+mod cas_ids;
 mod clocks;
 mod compression;
 mod delayed_flush;
@@ -28,9 +29,9 @@ pub use busy::{BUSY_TIMEOUT, BusyNodes};
 pub(crate) use finish::Finished;
 pub use stats::PartitionStats;
 
-use crate::memcached::cas::CasIds;
 use crate::round::Rounds;
 use crate::{blocking, script};
+use cas_ids::CasIds;
 use dcache_cluster::metadata::Metadata;
 use dcache_commands as command;
 use dcache_commands::Command;

@@ -24,6 +24,7 @@ mod admission;
 pub mod batch;
 mod blocking;
 mod exec_steps;
+mod loaded_scripts;
 mod memcached;
 mod modes;
 mod order;

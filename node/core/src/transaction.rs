@@ -20,13 +20,11 @@
 mod footprint;
 mod place;
 mod run;
-mod scripts;
 pub(crate) mod steps;
 
 pub(crate) use footprint::Footprint;
 pub(crate) use place::{RequestPlace, TransactionPlace, place_of, place_requests, samples_cluster};
 pub(crate) use run::{LocalTransaction, QueuedRequest};
-pub(crate) use scripts::resolve_scripts;
 
 use crate::node::Node;
 use dcache_commands::{

@@ -31,7 +31,10 @@ impl PendingReply {
     pub(crate) fn notify(origin: Origin, broadcast: Broadcast, reply: Vec<u8>) -> PendingReply {
         // Some statistics depend on the client's selected database.
         let database = if broadcast.policy == ReplyPolicy::Stats { origin.context.database } else { 0 };
-        let context = RequestContext::default().with_database(database);
+
+        // A pause belongs to the client's node, which the client's ID names.
+        let writer = if origin.command.name == "client|pause" { origin.context.client } else { 0 };
+        let context = RequestContext { writer, ..RequestContext::default() }.with_database(database);
         let sub_request = |(to, request)| super::SubRequest::new(to, context, request);
         let sub_requests = broadcast.requests.into_iter().map(sub_request);
         let plan = ReplyPlan::Broadcast(BroadcastReply { reply, policy: broadcast.policy });

@@ -33,7 +33,6 @@ pub(crate) type Response = Result<Vec<u8>, ForwardError>;
 
 /// The state of a request after it has run as far as it can.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a box would cost every forwarded request an allocation")]
 pub(crate) enum Progress {
     Pending(PendingReply),
     Blocked(Blocked),

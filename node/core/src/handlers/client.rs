@@ -226,8 +226,8 @@ pub fn client_pause(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let node = context.node;
     let until = node.now() + Duration::from_millis(timeout).min(PAUSE_MAX);
 
-    // The ID of the client names the node that it is connected to.
-    let origin = node.notifier().remote_target(context.view, context.client.context.client);
+    let is_forwarded = context.listener_kind == ListenerKind::Peer;
+    let origin = node.notifier().remote_target(context.view, context.client.context.writer).filter(|_| is_forwarded);
     node.pause.add(origin.map(|client| (client.node, client.process)), Pause { until, is_for_all });
 
     context.reply.ok();

@@ -58,7 +58,7 @@ impl Request<'_> {
 
         let request_places = self.request_places(&place, false, state, &transaction);
         if footprint.needs_thread {
-            transaction::resolve_scripts(&mut transaction.requests);
+            super::loaded_scripts::resolve_scripts(&mut transaction.requests);
         }
         state.end_transaction();
 

@@ -24,6 +24,7 @@ const MESSAGES_PER_WAITER: u64 = 3;
 #[derive(Clone, Copy)]
 pub struct Meter {
     messages: u64,
+    flights: u64,
     evictions: u64,
 }
 
@@ -32,7 +33,8 @@ impl Meter {
         let processes = world.nodes().filter_map(|node| world.process(node));
         let evictions = processes.flat_map(|process| process.core.engine().stats()).map(|stats| stats.evictions).sum();
 
-        Meter { messages: world.probes.borrow().served, evictions }
+        let probes = world.probes.borrow();
+        Meter { messages: probes.served, flights: probes.flights, evictions }
     }
 }
 
@@ -56,7 +58,8 @@ impl Driver {
 
         let is_simple = |unit: &Unit| unit.form == Form::Command && unit.keys.len() == 1 && unit.is_single_key();
         let is_bounded = matches!(units, [Unit { form: Form::Command, .. }]) || units.iter().all(is_simple);
-        let messages = after.messages - before.messages;
+        // The requests of a pipeline for one node are forwarded one by one, but travel together.
+        let messages = if units.len() > 1 { after.flights - before.flights } else { after.messages - before.messages };
         if is_bounded && messages > MESSAGES_PER_NODE * self.world.layout.nodes as u64 {
             return Err(format!("messages: {} units, starting with {}, took {messages}", units.len(), units[0]));
         }

@@ -15,6 +15,7 @@ use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, parse_value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 macro_rules! rare_events {
     ($($(#[$doc:meta])* $name:ident: $($feature:ident)*,)*) => {
@@ -91,6 +92,9 @@ type Call<'a> = (u32, &'a [u8]);
 pub struct Probes {
     /// The number of requests that nodes have served for each other.
     pub served: u64,
+    /// The number of groups in which they arrived. A group reaches one node at one time.
+    pub flights: u64,
+    last_arrival: Option<(usize, Duration)>,
     /// The participants that have run a tentative write.
     tentative: BTreeSet<(usize, RoundId)>,
     /// The eviction count of each node that was building a replica at its last tick.
@@ -135,6 +139,8 @@ impl Rare {
 impl Probes {
     /// Observes a request that `node` has served for another node.
     pub fn on_served(&mut self, world: &World, node: usize, request: &[u8], reply: &[u8]) {
+        let arrival = Some((node, crate::net::now()));
+        self.flights += u64::from(std::mem::replace(&mut self.last_arrival, arrival) != arrival);
         self.served += 1;
 
         let [0, kind, rest @ ..] = request else { return };

@@ -3,9 +3,9 @@
 //! Those two need other nodes, so they run after the atomic part. Their effect on each later `EVALSHA` is known in
 //! advance, and is written into that request.
 
-use super::with_request;
 use crate::round::compose::encoded;
 use crate::script::{cache, machine};
+use crate::transaction::with_request;
 use dcache_commands::Command;
 use dcache_protocol::resp::parse::Args;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ struct CacheChanges {
 }
 
 /// Rewrites each `EVALSHA` whose script an earlier request loads or flushes.
-pub(crate) fn resolve_scripts(requests: &mut [Vec<u8>]) {
+pub(super) fn resolve_scripts(requests: &mut [Vec<u8>]) {
     let mut changes = CacheChanges::default();
     for request in requests {
         if let Some(rewritten) = with_request(request, |command, args| changes.apply(command, args)).flatten() {
