@@ -10,7 +10,8 @@
 //! database 16  key ─► flags · CAS ID · state · value hash   only for non-zero flags, a special state or a stored CAS ID
 //! ```
 //!
-//! Both entries are in the same slot and change under one lock. The metadata includes a hash of its value, so it
+//! Both entries are in the same slot and change under one lock, and the metadata is evicted last.
+//! The metadata includes a hash of its value, so it
 //! reverts to the default if a Redis client changes the value.
 //!
 //! The `W` and `Z` flags, which select the client that recomputes a value, use the same leases as Redis clients
@@ -70,6 +71,8 @@ pub(crate) const VALUE_BYTES_MAX: usize = dcache_commands::string::STRING_BYTES_
 
 /// Largest `exptime` that is treated as a TTL in seconds. Larger values are Unix timestamps.
 pub(crate) const RELATIVE_SECONDS_MAX: i64 = 60 * 60 * 24 * 30;
+
+const _: () = assert!(NOTES_DATABASE == dcache_engine::ATTACHED_DATABASE, "metadata must outlive its value");
 
 const NOTE_BYTES: usize = 4 + 8 + 1 + 8;
 const STALE: u8 = 1;

@@ -168,6 +168,9 @@ impl Hasher {
     }
 }
 
+/// The database whose entries are evicted only after the entry with the same key in database 0.
+pub const ATTACHED_DATABASE: u16 = 16;
+
 /// The engine's identifier for a namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NamespaceId(pub u8);

@@ -16,6 +16,7 @@
 //!
 //! LOCK: everything here is protected by the stripe's mutex.
 
+mod attached;
 mod compressed;
 mod deadlines;
 mod discarded;

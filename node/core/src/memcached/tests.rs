@@ -639,3 +639,26 @@ fn meta_flags_combine_as_in_memcached() {
 
     assert!(cluster.client(0, ListenerKind::Memcached).memcached("me bg== b|").starts_with("ME bg== exp="));
 }
+
+#[test]
+fn item_keeps_its_flags_until_it_is_evicted() {
+    let mut metadata = fixture::metadata(1);
+    let namespace = metadata.namespaces.get_mut(dcache_protocol::namespace::DEFAULT).expect("it always exists");
+    namespace.memory_max_bytes = Some(1 << 20);
+
+    let cluster = Cluster::of(vec![fixture::node(0, &metadata)]);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
+    let value = "v".repeat(500);
+
+    let mut misses = 0;
+    for number in 0..10_000 {
+        assert_eq!(client.memcached(&format!("set k{number} 5 0 500|{value}|")), "STORED|");
+
+        for read in [number % 10, number / 2] {
+            let reply = client.memcached(&format!("mg k{read} f|"));
+            assert!(reply == "HD f5|" || reply == "EN|", "k{read} after {number} writes: {reply}");
+            misses += usize::from(reply == "EN|");
+        }
+    }
+    assert!(misses > 0, "nothing was evicted");
+}

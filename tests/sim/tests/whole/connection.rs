@@ -227,7 +227,9 @@ impl Connection {
 
 /// Returns the first value in `bytes` and its length, if it is complete.
 fn parse(bytes: &[u8]) -> Option<(Value, usize)> {
-    parse_value(bytes, &Limits::default()).expect("a well-formed reply")
+    // A line of `MONITOR` holds a whole request.
+    let limits = Limits { inline_bytes_max: 1 << 30, ..Limits::default() };
+    parse_value(bytes, &limits).expect("a well-formed reply")
 }
 
 /// Returns the number of replies to a request. A subscription is confirmed for each of its channels.

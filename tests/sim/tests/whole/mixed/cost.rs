@@ -57,7 +57,9 @@ impl Driver {
         }
 
         let is_simple = |unit: &Unit| unit.form == Form::Command && unit.keys.len() == 1 && unit.is_single_key();
-        let is_bounded = matches!(units, [Unit { form: Form::Command, .. }]) || units.iter().all(is_simple);
+        // A read that may go to a replica ends a pipeline's run.
+        let is_one_run = units.iter().all(is_simple) && !self.features.has(Feature::ReplicaReads);
+        let is_bounded = matches!(units, [Unit { form: Form::Command, .. }]) || is_one_run;
         // The requests of a pipeline for one node are forwarded one by one, but travel together.
         let messages = if units.len() > 1 { after.flights - before.flights } else { after.messages - before.messages };
         if is_bounded && messages > MESSAGES_PER_NODE * self.world.layout.nodes as u64 {
