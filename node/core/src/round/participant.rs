@@ -307,8 +307,14 @@ impl Participant {
         if work.watched().any(|(database, key, fingerprint)| number_of(node, cx.view, database, key) != fingerprint) {
             return Ok(Some(Status::Changed));
         }
-        if !self.check_instant(cx, &locks, timing, calls.list.is_empty() && locking == Locking::Ordered, out) {
+        if self.has_missed_entry(cx, &locks, timing) {
             return Ok(Some(Status::Conflict));
+        }
+
+        let only_locks = timing == Timing::Deferred || (calls.list.is_empty() && locking == Locking::Ordered);
+        if only_locks && self.now_ms.is_none() {
+            self.has_locked_first = true;
+            out.extend_from_slice(&earliest_instant(cx, &locks).to_le_bytes());
         }
 
         // A script gets such errors as the replies to its calls.
@@ -326,34 +332,24 @@ impl Participant {
             return Ok(Some(Status::Ready(cut)));
         }
 
+        let start = out.len();
+        let has_instant = self.now_ms.is_some();
         let status = self.run_now(cx, (&calls, header), timing, now_ms, &mut state, out)?;
         calls.recycle();
+
+        // Background expiry may have chosen an entry just before the step took its locks.
+        if has_instant && self.has_missed_entry(cx, &locks, timing) {
+            out.truncate(start);
+            return Ok(Some(Status::Conflict));
+        }
         Ok(Some(status))
     }
 
-    /// Returns `false` if an entry under `locks` may have been removed that was alive at the round's instant. If the round
-    /// has none yet and the step runs no call, appends the earliest instant that it may take.
-    fn check_instant(
-        &mut self,
-        cx: &RoundContext<'_>,
-        locks: &[Lock],
-        timing: Timing,
-        only_locks: bool,
-        out: &mut Vec<u8>,
-    ) -> bool {
-        let earliest_ms = || cx.node.replication().expiries.earliest_instant(locks.iter().map(|lock| lock.slot));
-
-        match self.now_ms {
-            // Another conflict could recur for as long as the clocks differ.
-            Some(_) if self.has_locked_first || timing == Timing::Irreversible => true,
-            Some(now_ms) => earliest_ms() <= now_ms,
-            None if only_locks || timing == Timing::Deferred => {
-                self.has_locked_first = true;
-                out.extend_from_slice(&earliest_ms().to_le_bytes());
-                true
-            }
-            None => true,
-        }
+    /// Returns whether an entry under `locks` may have been removed that was alive at the round's instant. Returns `false`
+    /// if the round cannot be repeated, or if the conflict could recur for as long as the clocks differ.
+    fn has_missed_entry(&self, cx: &RoundContext<'_>, locks: &[Lock], timing: Timing) -> bool {
+        let may_conflict = !self.has_locked_first && timing != Timing::Irreversible;
+        may_conflict && self.now_ms.is_some_and(|now_ms| earliest_instant(cx, locks) > now_ms)
     }
 
     /// Runs a step's calls before the outcome is known, and appends their replies. Returns [`Status::TooLarge`] if they
@@ -675,6 +671,11 @@ impl Task for Participant {
     fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
         self.end(cx, Cut::ABORT, true, &mut Vec::new())
     }
+}
+
+/// Returns the earliest instant at which the entries under `locks` were as they are now.
+fn earliest_instant(cx: &RoundContext<'_>, locks: &[Lock]) -> u64 {
+    cx.node.replication().expiries.earliest_instant(locks.iter().map(|lock| lock.slot))
 }
 
 /// Returns the locks that a step needs. Fails if this node does not own all of its slots and keys.
