@@ -51,7 +51,12 @@ impl<'a> Driver<'a> {
     /// Empties the cluster and Valkey, and chooses the keys and the features.
     pub fn new(seed: u64, cluster: &Cluster<'_>, valkey: &Valkey, transcript: &'a Transcript) -> Driver<'a> {
         // States are compared through `DUMP`, and Valkey cannot restore Redis's format for fields with a TTL.
-        let features = Features::from_seed(seed).without(Feature::Subscribers).without(Feature::FieldTtls);
+        let mut features = Features::from_seed(seed).without(Feature::Subscribers).without(Feature::FieldTtls);
+        if cluster.has_previous_release() {
+            // Its gateways run `SCRIPT LOAD` after the scripts, and try the keys of a wide pop in another order.
+            features = features.without(Feature::ScriptsLoadedInTransactions).without(Feature::WideCommands);
+        }
+
         let version = if features.has(Feature::Resp3) { Version::Resp3 } else { Version::Resp2 };
         let mut workload = Workload::new(seed, features);
         workload.ttls_ms = TTLS_MS;

@@ -170,6 +170,7 @@ impl Lane {
                 held.participant.adopt_clock(cx, clock);
             }
 
+            let start = out.len();
             status = held.participant.step(cx, header, (step.locking, step.timing), step.work, out)?;
             if matches!(status, Status::Ready(_))
                 && step.deciders.anchor().is_some()
@@ -184,7 +185,13 @@ impl Lane {
                 if !step.work.only_takes_slots() {
                     out.commit_waits.append(&mut held.participant.commit_waits);
                 }
-                return Some(if step.commits { self.commit(cx, cut, out) } else { status });
+                if !step.commits {
+                    return Some(status);
+                }
+
+                // The replies of the deferred calls take the place of the earliest instant.
+                out.truncate(start);
+                return Some(self.commit(cx, cut, out));
             }
         }
 

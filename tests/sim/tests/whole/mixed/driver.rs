@@ -486,7 +486,9 @@ impl Driver {
             Outcome::Replied(_) => ("success", true),
             Outcome::Refused(text) if text.contains("part of") => return Err(format!("{unit} was torn: {text}")),
             Outcome::Refused(text) if text.contains("OOM") => ("OOM", has_limit),
-            Outcome::Refused(text) if text.contains("Script stopped") => ("time limit", unit.form == Form::Script),
+            Outcome::Refused(text) if text.contains("Script stopped") => {
+                ("time limit", unit.form == Form::Script || unit.commands.iter().any(|command| command[0] == "EVALSHA"))
+            }
             // A replica can leave the in-sync set just after the fault that delayed it has ended.
             Outcome::Refused(text) if text.contains("NOREPLICAS") => {
                 ("refused", self.causes.is_interrupted() || self.causes.has_lacked_a_replica(&self.world))
