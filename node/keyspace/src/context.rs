@@ -54,9 +54,9 @@ pub struct WaitsFor {
 /// The entries of one stream that a blocked reader waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StreamWant {
-    /// Those after this ID.
+    /// The entries after this ID.
     After(StreamId),
-    /// Those that this group has not received. The wait also ends if the group is gone.
+    /// The entries that this group has not received. The wait also ends if the group is gone.
     Undelivered(Box<[u8]>),
 }
 

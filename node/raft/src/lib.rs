@@ -408,7 +408,7 @@ impl MetadataLog {
                 Err(_) => return Err(ProposeError::TimedOut),
                 Ok(Ok(response)) => return Ok(response.data.0.unwrap_or(Err(ChangeRefused::NoChange))),
                 Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => forward,
-                // A later leader has replaced the entry here, but another node may still commit its copy.
+                // A later leader has replaced the entry here, but another node that has it may still commit it.
                 Ok(Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)))) => {
                     return Err(ProposeError::TimedOut);
                 }

@@ -168,7 +168,8 @@ impl AwaitedWrites {
             log.request_sync(offset);
 
             // A node with an older view might not log the client's keys yet.
-            let (view, origin) = (peers.view(), peers.origin());
+            let view = peers.view();
+            let origin = peers.origin();
             let others =
                 view.nodes().iter().filter(|other| other.id != view.me && (other.is_up || other.is_waited_for));
             let requests = others.map(|other| origin.slot_sub_request(&view, other.id, &[PeerCommand::SyncLog.word()]));

@@ -59,7 +59,8 @@ pub(super) async fn scan(peers: &Peers, args: Args<'_>) -> Result<Vec<u8>, WireE
     let mut page = Page::new(&peers.view(), args)?;
 
     loop {
-        let (view, origin) = (peers.view(), peers.origin());
+        let view = peers.view();
+        let origin = peers.origin();
         let version = origin.context.version;
         let Some(step) = page.next_run(&view) else { return Ok(page.encode(0, version)) };
 

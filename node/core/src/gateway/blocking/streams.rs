@@ -91,7 +91,8 @@ impl Attempt<'_> {
     async fn read_in_round(&mut self, args: Args<'_>) -> Result<Vec<u8>, Setback> {
         use WireError::{ClusterDown, NoLease, NotConfirmed, NotServing, TryAgain};
 
-        let (view, origin) = (self.peers.view(), self.peers.origin());
+        let view = self.peers.view();
+        let origin = self.peers.origin();
         let request = EncodedRequest::new(origin.header().context, self.request.to_vec());
         let job = Job::of(&self.peers.node, &view, request, origin.command, args);
 

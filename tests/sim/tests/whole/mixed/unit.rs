@@ -170,7 +170,7 @@ pub fn normalize(command: &str, reply: &mut Value) {
         ("PUBLISH", Value::Integer(count)) => *count = 0,
         // In a transaction, it runs after the other commands and can fail alone ("Atomicity").
         ("PUBLISH", reply @ Value::Error(_)) => *reply = Value::Integer(0),
-        // So can this, if a node is down. The call of the script checks its digest.
+        // `SCRIPT LOAD` fails alone if a node is down. The call of the script checks its digest.
         ("SCRIPT", reply) => *reply = Value::Null,
         (_, Value::Array(items) | Value::Set(items)) if UNORDERED.split(' ').any(|name| name == command) => {
             items.sort_by_cached_key(|item| format!("{item:?}"));

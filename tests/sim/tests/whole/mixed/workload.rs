@@ -214,7 +214,7 @@ impl Workload {
     fn transaction_with_new_script(&mut self) -> Unit {
         let key = self.any_key();
         let family = self.keys[key].family;
-        // As in Redis, a script that is refused at its first write fails alone, which the model cannot foresee.
+        // A script that is refused at its first write fails alone, as in Redis, which the model cannot foresee.
         let may_be_refused = self.has_limit() || self.features.has(Feature::MinInSync);
         let call = if may_be_refused { args(&["PING"]) } else { self.expand_one(family.writes(), family) };
         let source = format!("{} -- {}", self.source(&[call], 0), self.value());
