@@ -10,9 +10,8 @@
 //! database 16  key ─► flags · CAS ID · state · value hash   only for non-zero flags, a special state or a stored CAS ID
 //! ```
 //!
-//! Both entries are in the same slot and change under one lock, and the metadata is evicted last.
-//! The metadata includes a hash of its value, so it
-//! reverts to the default if a Redis client changes the value.
+//! Both entries are in the same slot and change under one lock, and the metadata is evicted last. It includes a hash of
+//! its value, so it reverts to the default if a Redis client changes the value.
 //!
 //! The `W` and `Z` flags, which select the client that recomputes a value, use the same leases as Redis clients
 //! ([`Guard::lease`](dcache_engine::Guard::lease)). If the lease holder does not store a value in time, the lease

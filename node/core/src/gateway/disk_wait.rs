@@ -20,7 +20,9 @@ pub(crate) async fn await_disk(peers: &Peers, wait: DiskWait) -> Result<Vec<u8>,
         }
     }
 
-    if let (DiskWait::Stopping(_), Some(client)) = (wait, client) {
+    if matches!(wait, DiskWait::Stopping(_))
+        && let Some(client) = client
+    {
         client.end();
     }
     Ok(out)

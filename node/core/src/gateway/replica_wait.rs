@@ -127,7 +127,9 @@ impl AwaitedWrites {
             true => self.await_logs(peers).await?,
             false => self.await_replicas(peers).await.map(Some),
         };
-        if let (Err(MayBeLost), Some(client)) = (&outcome, origin.client(&peers.node)) {
+        if outcome.is_err()
+            && let Some(client) = origin.client(&peers.node)
+        {
             client.end();
         }
 
