@@ -16,7 +16,7 @@
 //!   entries (`isolation.rs`).
 //! - If only the coordinating node cannot reach a node, the request is relayed through a third node (`relay.rs`).
 //! - Each node reports which processes it considers up. If that set changes during an invalidation, all nodes are asked
-//!   again.
+//!   again. A node that has restarted unnoticed reports another set.
 //! - A node that was down fetches the records that it missed before it serves again (`catch_up.rs`). Nodes that persist
 //!   keys also persist their records (`persisted.rs`). If too many disks fail for a majority of the voters to do so,
 //!   the invalidation still completes in memory, and the client gets an error.
@@ -128,7 +128,11 @@ impl Invalidator<'_> {
         self.follow_cluster(view);
         self.invalidations.isolation.follow(view, self.now());
         self.lease.set_has_others(view.cluster_id().is_some() && view.nodes().len() > 1);
-        self.invalidations.members.store(members_of(view), Release);
+
+        // A process that has restarted knows nothing of its predecessor's clock, so it must not confirm in its place. Its
+        // fingerprint differs until the cluster has marked the predecessor down.
+        let is_successor = view.process_of(view.me).is_some_and(|process| process != self.config.incarnation);
+        self.invalidations.members.store(members_of(view) ^ u64::from(is_successor), Release);
         let me = Some(self.config.member());
         if !self.lease.has_begun() && view.metadata.table.iter().any(|config| config.primary == me) {
             self.lease.begin();

@@ -11,12 +11,11 @@ mod capacity;
 pub mod catch_up;
 pub mod certificates;
 pub mod configured_users;
+mod control_host;
 pub mod control_loop;
 pub mod degraded;
-pub mod disk_recovery;
 pub mod enroll;
 pub mod event_log;
-pub mod failback;
 pub mod heartbeat;
 mod introduction;
 mod join;
@@ -35,6 +34,7 @@ pub mod self_report;
 mod source_heartbeats;
 pub mod switchover;
 pub mod systemd;
+mod unreadable_files;
 pub mod warnings;
 
 use crate::config::data_dir::{Identity, KnownMembership};
@@ -45,6 +45,7 @@ use dcache_cluster::heartbeat::AddressHints;
 use dcache_cluster::metadata::users::{Users, find};
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_core::PartitionStats;
+use dcache_node_control::{ControlState, Host, Lead, failback};
 use dcache_node_io::state::Shared;
 use dcache_node_io::sys::process;
 use dcache_node_io::sys::tasks;
@@ -64,11 +65,8 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
-
-/// Delay between attempts to reach the leader.
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Cluster state shared by the control loop, the peer listener and the control API.
 pub struct Cluster {
@@ -96,8 +94,8 @@ pub struct Cluster {
     address_hints: Mutex<AddressHints>,
     /// Increase in client p99 latency since the current operation started, in microseconds. Updated only on the leader.
     pub(crate) p99_rise_us: Mutex<i64>,
-    /// Set when the process is about to exit and has stopped renewing its lease.
-    pub(crate) is_leaving: AtomicBool,
+    /// The state of the control tasks.
+    pub(crate) control: ControlState,
     /// Whether the dump of a Redis configuration is being imported.
     pub(crate) is_importing: AtomicBool,
     /// Whether the users of this node's configuration may still have to be applied to the cluster.
@@ -106,8 +104,6 @@ pub struct Cluster {
     pub(crate) sentinel: std::sync::OnceLock<String>,
     /// The absolute path of the Unix socket for Redis clients, if there is one.
     pub(crate) socket: std::sync::OnceLock<String>,
-    /// Set while other nodes may be serving partitions that should fail back to this node.
-    pub(crate) wants_failback: AtomicBool,
     /// The reason that the process must exit, once there is one.
     pub(crate) shutdown_reason: watch::Sender<Option<ShutdownReason>>,
     pub(crate) speeds: Mutex<Option<crate::cluster::operations::Speed>>,
@@ -135,15 +131,6 @@ pub(crate) enum ShutdownReason {
     Outdated { level: u16 },
     /// The node has not registered, and a peer runs a release that it cannot run beside.
     OlderPeer(ConfigError),
-}
-
-/// This node's view of the metadata log's leadership.
-#[derive(Clone, Debug, Default)]
-pub struct Lead {
-    pub leader: Option<NodeId>,
-    /// Whether the metadata log has a quorum and can commit changes, as far as this node knows.
-    pub quorum: bool,
-    pub voters: Vec<NodeId>,
 }
 
 impl Cluster {
@@ -174,12 +161,11 @@ impl Cluster {
             leader_hint: Mutex::default(),
             address_hints: Mutex::default(),
             p99_rise_us: Mutex::default(),
-            is_leaving: AtomicBool::new(false),
+            control: ControlState::default(),
             is_importing: AtomicBool::new(false),
             has_pending_users: AtomicBool::new(false),
             sentinel: Default::default(),
             socket: Default::default(),
-            wants_failback: AtomicBool::new(true),
             shutdown_reason: watch::channel(None).0,
             speeds: Mutex::default(),
             first_sync: FirstSync::default(),
@@ -349,56 +335,7 @@ impl Cluster {
     /// Proposes `command`, forwarding it to the leader if necessary, and waits for it to commit. Returns `Ok(Err(..))`
     /// if the command was committed but refused, which leaves the metadata unchanged.
     pub async fn propose(&self, command: Command) -> Result<Result<Epoch, ChangeRefused>, ApiError> {
-        self.propose_with_timeout(command, self.shared.failure_timeout().proposal()).await
-    }
-
-    /// Proposes `command` like [`Cluster::propose`], but gives up after `timeout`.
-    pub(crate) async fn propose_with_timeout(
-        &self,
-        command: Command,
-        timeout: Duration,
-    ) -> Result<Result<Epoch, ChangeRefused>, ApiError> {
-        let Some(log) = self.log() else { return self.apply_alone(command).await };
-
-        let until = Instant::now() + timeout;
-        let mut reason = String::from("no leader is known");
-        loop {
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return Err(ApiError {
-                    code: ErrorCode::Unavailable,
-                    message: "timed out waiting for the change to commit; it may or may not have been applied".into(),
-                    why: Some(reason),
-                    hints: vec!["check which nodes are up: dcache cluster status".into()],
-                });
-            }
-
-            let leader = match log.propose(command.clone(), left).await {
-                Ok(result) => return Ok(result),
-                Err(error) => {
-                    reason = error.to_string();
-                    match error {
-                        ProposeError::NotLeader { leader } => leader,
-                        // The command may have committed just before the log stopped. If so, proposing it again has no
-                        // effect.
-                        ProposeError::Stopped(_) => self.lead().leader,
-                        ProposeError::NoQuorum | ProposeError::TimedOut => None,
-                    }
-                }
-            };
-
-            match leader.filter(|leader| *leader != self.shared.id) {
-                None => {}
-                Some(leader) => match self.call(leader, &Call::Propose { command: command.clone() }, left).await {
-                    Ok(Response::Proposed { epoch }) => return Ok(Ok(epoch)),
-                    Ok(Response::Refused { refusal }) => return Ok(Err(refusal)),
-                    Ok(Response::Failed(error)) => reason = error.message,
-                    Ok(_) => reason = "the leader is changing".into(),
-                    Err(error) => reason = error.to_string(),
-                },
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
+        self.commit(command, self.shared.failure_timeout().proposal()).await
     }
 
     /// Handles another node's [`Call::Propose`]. Succeeds only on the leader.
@@ -473,7 +410,7 @@ impl Cluster {
                 Response::Restarting
             }
             Call::Failback { to } => {
-                self.with_engine(move |cluster| cluster.fail_back(to)).await;
+                self.with_engine(move |cluster| failback::fail_back(cluster, to)).await;
                 Response::FailingBack
             }
             Call::Busy { node } => {

@@ -4,11 +4,10 @@ use crate::cluster::systemd;
 use crate::cluster::{Cluster, ShutdownReason};
 use crate::config::redis::RedisConfig;
 use anyhow::Context as _;
-use dcache_cluster::metadata::Metadata;
+use dcache_node_control::leave::{LEAVE_TIMEOUT, leave};
 use dcache_node_io::net::tls::ListenerTls;
 use dcache_node_io::state::StopPhase;
 use dcache_node_io::telemetry;
-use dcache_protocol::NodeId;
 use dcache_state::saves::Shutdown;
 use std::io::IsTerminal;
 use std::sync::Arc;
@@ -16,12 +15,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
-
-/// Maximum time that a stopping node spends switching its partitions over.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Maximum part of [`LEAVE_TIMEOUT`] for which a stopping metadata leader waits for the primaries to resume commits.
-const RESUME_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Poll interval while the last scripts finish.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -153,7 +146,7 @@ pub async fn wait_and_stop(
             let how = if signals.forces(StopSignal::Terminate) { "SIGTERM or Ctrl-C" } else { "Ctrl-C" };
             tracing::info!(clients, "stopping ({how} again to force)");
             tokio::select! {
-                () = leave(cluster) => {}
+                () = leave(&**cluster) => {}
                 () = signals.until_forced() => force(),
             }
         }
@@ -225,56 +218,6 @@ async fn until_signalled(signals: &mut StopSignals, cluster: &Cluster) {
             force();
         }
     }
-}
-
-/// Switches this node's partitions over and marks it down, within [`LEAVE_TIMEOUT`], and ends its rounds.
-async fn leave(cluster: &Arc<Cluster>) {
-    let begun = Instant::now();
-    cluster.leave_orderly(LEAVE_TIMEOUT).await;
-
-    // Leaving may have failed before it got that far. A standalone node needs no peer to end its requests, so it first
-    // finishes those that it has received.
-    if cluster.metadata().is_formed() {
-        cluster.end_rounds().await;
-    }
-
-    let lead = cluster.lead();
-    if lead.leader != Some(cluster.shared.id) || !lead.quorum {
-        return;
-    }
-
-    let timeout = LEAVE_TIMEOUT.saturating_sub(begun.elapsed()).min(RESUME_TIMEOUT);
-    if tokio::time::timeout(timeout, until_commits_resume(cluster)).await.is_err() {
-        tracing::warn!("not all nodes have confirmed this shutdown; strong writes may pause until a leader is elected");
-    }
-}
-
-/// Waits until the primaries have cleared this node from their departed members, and have applied that change.
-///
-/// A primary commits nothing until then, and the change needs a metadata leader. If the leader exited first, strong
-/// writes would wait for an election, which can outlast the timeout of a forwarded request.
-async fn until_commits_resume(cluster: &Arc<Cluster>) {
-    let Some(log) = cluster.log() else { return };
-
-    // Watch the log, because the metadata that this node acts on may not include its departure yet.
-    let mut committed = log.committed();
-    let cleared = committed.wait_for(|metadata| !departure_blocks_commits(metadata, cluster.shared.id));
-    let Ok(metadata) = cleared.await.map(|metadata| Arc::clone(&metadata)) else { return };
-
-    // Departures are tracked only if keys are persisted.
-    if metadata.persists() {
-        cluster.until_others_apply(metadata.epoch).await;
-    }
-}
-
-/// Returns whether a primary that is not itself stopping still lists `node` as departed.
-fn departure_blocks_commits(metadata: &Metadata, node: NodeId) -> bool {
-    metadata.table.iter().any(|partition| {
-        let is_departed = partition.departed.iter().any(|member| member.node == node);
-        let primary = partition.primary.and_then(|primary| metadata.nodes.get(&primary.node));
-
-        is_departed && primary.is_some_and(|primary| !primary.is_stopping)
-    })
 }
 
 fn force() -> ! {

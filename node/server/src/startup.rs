@@ -671,7 +671,7 @@ async fn control_thread(
     threads::spawn_task("the snapshot dispatcher", snapshots::threads::run_writers(cluster.clone()));
     threads::spawn_task("the self-report task", self_report::run(cluster.clone()));
     threads::spawn_task("the node file task", node_file::run(cluster.clone()));
-    threads::spawn_task("the failback task", cluster.clone().run_failback());
+    threads::spawn_task("the control tasks", cluster.clone().run_control_tasks());
     threads::spawn_task("the certificate renewal task", cluster.clone().tend_certificate());
     threads::spawn_task("the peer encryption task", cluster.clone().secure_when_possible());
     threads::spawn_task("the function library proposer", proposer::run(cluster.clone()));

@@ -41,9 +41,9 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
         let wait = machine.next_tick().saturating_sub(process::monotonic());
         let due = timers::before(Instant::now() + wait, machine.early());
         let input = tokio::select! {
-            () = tokio::time::sleep_until(due), if !cluster.is_leaving.load(Ordering::Acquire) => {
+            () = tokio::time::sleep_until(due), if !cluster.control.is_leaving.load(Ordering::Acquire) => {
                 cluster.shared.watchdog.record_progress(Thread::Heartbeat, process::monotonic());
-                if cluster.is_leaving.load(Ordering::Acquire) {
+                if cluster.control.is_leaving.load(Ordering::Acquire) {
                     continue;
                 }
 

@@ -7,6 +7,7 @@ use crate::cluster::Cluster;
 use crate::cluster::namespaces::{backfill, preview};
 use axum::extract::State;
 use dcache_cluster::metadata::{Command, Metadata};
+use dcache_node_control::switchover::until_others_apply;
 use dcache_protocol::Role;
 use dcache_protocol::control::{Envelope, List, NamespaceStatus};
 use dcache_protocol::namespace::{NamespaceDeclaration, Protection, merge};
@@ -120,7 +121,7 @@ pub(super) async fn commit_reviewed(
     until_applied(cluster, cluster.propose_reviewed(command, after).await?).await?;
 
     if changes_pins {
-        let applied = cluster.until_others_apply(cluster.metadata().epoch);
+        let applied = until_others_apply(&**cluster, cluster.metadata().epoch);
         // A node that takes longer is cut off, and is about to lose its lease.
         let _ = tokio::time::timeout(cluster.shared.failure_timeout().apply(), applied).await;
     }

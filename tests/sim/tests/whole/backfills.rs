@@ -244,7 +244,7 @@ async fn join(world: &Rc<World>) {
 
     let rebalance = operator::start(world, &world.metadata(), &PlanRequest::of(OperationKind::Rebalance));
     if let (Some(command), Some(process)) = (rebalance, world.process(0)) {
-        process.propose(world, command).await;
+        process.propose(command).await;
     }
 }
 
@@ -268,7 +268,7 @@ async fn set_namespace(world: &Rc<World>, spec: NamespaceSpec) {
         let node = world.random(0..world.layout.founders as u64) as usize;
         if let Some(process) = world.process(node) {
             let command = Command::SetNamespace { spec: Box::new(spec.clone()) };
-            process.while_alive(process.propose(world, command)).await;
+            process.propose(command).await;
         }
         sleep(MS * 50).await;
     }

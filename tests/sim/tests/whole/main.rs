@@ -11,6 +11,7 @@ mod audit;
 mod backfills;
 mod client;
 mod connection;
+mod control;
 mod counters;
 mod full_nodes;
 mod invalidation_faults;

@@ -30,7 +30,7 @@ pub async fn act(world: &Rc<World>) {
         && let Some(command) = next(world, &metadata)
     {
         world.note(&format!("operator at node {node}: {command:?}"));
-        process.propose(world, command).await;
+        process.propose(command).await;
     }
 }
 
@@ -93,7 +93,7 @@ async fn end(world: &Rc<World>) {
             && let Some(process) = world.process(0)
         {
             let resume = Command::StepOperation { operation: operation.id, step: OperationStep::Resume };
-            process.propose(world, resume).await;
+            process.propose(resume).await;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! One run of a node's process.
 //!
-//! The engine, the worker, replication, heartbeats, control machine and metadata log are production code. Tasks and the
+//! The engine, the worker, replication, heartbeats, control tasks and metadata log are production code. Tasks and the
 //! simulated network replace the threads and sockets that connect them in a real node.
 //!
 //! A paused process neither sends nor receives messages, and its state machines are not stepped. openraft's own timers
@@ -8,7 +8,7 @@
 
 use crate::mixed::features::Feature;
 use crate::net::{self, MS, NodeClock, now};
-use crate::persistence::{decide_recoveries, run_disk, run_log, run_log_sync, run_recorder};
+use crate::persistence::{run_disk, run_log, run_log_sync, run_recorder};
 use crate::script_threads;
 use crate::volume::{DATA_DIR, Mount};
 use crate::worker::{self, WorkerThread};
@@ -18,11 +18,11 @@ use dcache_cluster::failover::Member;
 use dcache_cluster::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::operation::{Operations, Pressure};
-use dcache_cluster::repair::{Repair, Task};
 use dcache_core::{Clock, Config, Node};
+use dcache_node_control::{ControlState, Host};
 use dcache_node_io::persist::Store;
 use dcache_node_io::state::Shared;
-use dcache_node_raft::{LogDirectory, LogOptions, MetadataLog, ProposeError, Transport, TransportError};
+use dcache_node_raft::{LogDirectory, LogOptions, MetadataLog, Transport, TransportError};
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
 use dcache_state::clients::Wake;
 use std::cell::{Cell, RefCell};
@@ -30,8 +30,9 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 pub struct Process {
@@ -47,14 +48,14 @@ pub struct Process {
     death: Notify,
     /// Set if the process has died together with its host's network.
     pub is_host_offline: Cell<bool>,
-    /// Set during a graceful shutdown, once the process no longer renews its lease.
-    pub is_leaving: Cell<bool>,
+    pub control: ControlState,
+    /// The metadata that is in effect.
+    pub acting: watch::Sender<Arc<Metadata>>,
     beats: RefCell<Heartbeats>,
-    control: RefCell<ControlMachine>,
+    machine: RefCell<ControlMachine>,
     /// Responders for other nodes' heartbeats that are awaiting a response, by request id.
     pending: RefCell<BTreeMap<u64, oneshot::Sender<Option<Epoch>>>>,
     next_request_id: Cell<u64>,
-    is_proposing: Cell<bool>,
     /// Notified when a script thread may be able to continue.
     pub scripts_due: Signal,
     /// Notified when a reply waits for a sync of the write log.
@@ -166,12 +167,12 @@ impl Process {
             is_alive: Cell::new(true),
             death: Notify::new(),
             is_host_offline: Cell::new(false),
-            is_leaving: Cell::new(false),
+            control: control_state(world),
+            acting: watch::Sender::new(metadata.clone()),
             beats: RefCell::new(Heartbeats::new(record.clone(), metadata.clone())),
-            control: RefCell::new(ControlMachine::new(metadata)),
+            machine: RefCell::new(ControlMachine::new(metadata)),
             pending: RefCell::default(),
             next_request_id: Cell::new(0),
-            is_proposing: Cell::new(false),
             world: Rc::downgrade(world),
             record,
         });
@@ -189,17 +190,15 @@ impl Process {
                 sleep(MS * 10).await;
                 world.net.awake(process.index).await;
                 world.probes.borrow_mut().on_tick(&world, &process);
-                if !process.is_leaving.get() {
+                if !process.control.is_leaving.load(Relaxed) {
                     process.beat(Input::Tick { is_fit: true });
                 }
-                process.propose_changes();
             }
         });
-        process.task(repair_loop);
+        process.task(|process, _| async move { _ = process.run(dcache_node_control::run(&*process)).await });
         process.task(operate);
         process.task(run_disk);
         process.task(run_recorder);
-        process.task(decide_recoveries);
         if world.layout.has_write_log() {
             process.task(run_log);
             process.task(run_log_sync);
@@ -217,7 +216,7 @@ impl Process {
                 let way =
                     other.filter(|other| other.index != process.index && !world.net.is_cut(process.index, other.index));
                 if let Some(other) = way {
-                    other.propose(&world, Command::Register { node: process.record.clone() }).await;
+                    other.propose(Command::Register { node: process.record.clone() }).await;
                 }
             }
         });
@@ -258,6 +257,10 @@ impl Process {
         run(&self.core)
     }
 
+    pub fn world(&self) -> Option<Rc<World>> {
+        self.world.upgrade()
+    }
+
     pub fn member(&self) -> Member {
         Member { node: self.record.id, incarnation: self.record.incarnation }
     }
@@ -292,9 +295,9 @@ impl Process {
         }
     }
 
-    fn control(self: &Rc<Self>, input: ControlInput) {
+    fn step_machine(self: &Rc<Self>, input: ControlInput) {
         let mut out = Vec::new();
-        self.control.borrow_mut().step(input, &mut out);
+        self.machine.borrow_mut().step(input, &mut out);
         for output in out {
             if let ControlOutput::Publish { metadata, leader } = output {
                 self.trace_changes(&metadata);
@@ -302,6 +305,7 @@ impl Process {
 
                 let others = metadata.nodes.values().filter(|node| node.id != self.record.id);
                 self.shared.book.follow(others.map(|node| (node.id, &node.addresses)));
+                self.acting.send_replace(metadata.clone());
                 self.beat(Input::Committed(metadata));
             }
         }
@@ -322,47 +326,10 @@ impl Process {
         }
     }
 
-    fn propose_changes(self: &Rc<Self>) {
-        let replication = self.core.replication();
-        if let Some(report) = replication.take_split_report() {
-            self.task(|process, world| async move { _ = process.propose(&world, report).await });
-        }
-
-        if !replication.has_proposals() || self.is_proposing.replace(true) {
-            return;
-        }
-        let command = Command::Change { from: self.member(), changes: replication.take_proposals() };
-        self.task(|process, world| async move {
-            process.propose(&world, command).await;
-            process.is_proposing.set(false);
-        });
-    }
-
-    /// Proposes `command`, forwarding it to the leader if necessary. Returns `false` if it is not committed in time.
-    pub async fn propose(&self, world: &Rc<World>, command: Command) -> bool {
-        let until = now() + Duration::from_secs(5);
-        while now() < until {
-            match self.log.propose(command.clone(), MS * 500).await {
-                Ok(_) => return true,
-                Err(ProposeError::NotLeader { leader: Some(leader) }) if leader != self.record.id => {
-                    let committed = async {
-                        let Some(to) = world.index_of(leader) else { return false };
-                        if !world.net.carry(self.index, to).await {
-                            return false;
-                        }
-                        let Some(there) = world.process(to) else { return false };
-                        let committed = there.log.propose(command.clone(), MS * 2000).await.is_ok();
-                        committed && world.net.carry(to, self.index).await
-                    };
-                    if timeout(Duration::from_secs(3), committed).await == Ok(true) {
-                        return true;
-                    }
-                }
-                Err(_) => {}
-            }
-            sleep(MS * 20).await;
-        }
-        false
+    /// Proposes `command`. Returns `false` if it is not committed in time.
+    pub async fn propose(&self, command: Command) -> bool {
+        let committed = self.run(self.commit(command, self.shared.failure_timeout().proposal())).await;
+        committed.is_some_and(|result| result.is_ok())
     }
 }
 
@@ -382,9 +349,9 @@ async fn follow_log(process: Rc<Process>) {
         }
         let (metadata, known) = (committed.borrow_and_update().clone(), leadership.borrow_and_update().clone());
         if metadata.is_formed() {
-            process.control(ControlInput::Committed(metadata));
+            process.step_machine(ControlInput::Committed(metadata));
         }
-        process.control(ControlInput::Leadership { leader: known.leader });
+        process.step_machine(ControlInput::Leadership { leader: known.leader });
         if let Some(world) = process.world.upgrade() {
             world.note(&format!("node {} sees {:?} as the leader of term {}", process.index, known.leader, known.term));
         }
@@ -445,30 +412,14 @@ async fn send_heartbeat(process: Rc<Process>, world: Rc<World>, to: NodeId) {
     }
 }
 
-/// Runs the repair tasks while this node is the leader.
-async fn repair_loop(process: Rc<Process>, world: Rc<World>) {
-    let mut repair = Repair::default();
-    loop {
-        sleep(Duration::from_secs(1)).await;
-        world.net.awake(process.index).await;
-        let Some(members) = process.log.members().filter(|_| process.log.leadership().borrow().is_me) else {
-            repair.follow();
-            continue;
-        };
-        let metadata = process.core.view().metadata.clone();
-        for task in repair.step(process.with(|_| net::monotonic()), &metadata, &members) {
-            if !matches!(task, Task::Enrol(_)) {
-                world.note(&format!("{task:?}"));
-            }
-            // Ignore failures, because the next step retries.
-            match task {
-                Task::Enrol(nodes) => drop(process.log.add_learners(&nodes).await),
-                Task::Dismiss(node) => drop(process.log.dismiss(node).await),
-                Task::Elect(voters) => drop(process.log.set_voters(&voters).await),
-                Task::Propose(command) => drop(process.log.propose(command, Duration::from_secs(1)).await),
-            }
-        }
+fn control_state(world: &World) -> ControlState {
+    let has = |feature| world.setting.mixed.is_some_and(|features| features.has(feature));
+
+    let mut state = ControlState { wants_failback: has(Feature::Failback).into(), ..ControlState::default() };
+    if has(Feature::GradualSwitchovers) {
+        state.switchover_batch = 1;
     }
+    state
 }
 
 /// Drives the current operation while this node is the leader.

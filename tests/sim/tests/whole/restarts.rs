@@ -455,7 +455,7 @@ impl Scenario<'_> {
             self.until("the lost node is marked down", || find().is_some()).await?;
             let forget = Command::RemoveNode { node: find().expect("it was just found").id, loses: true };
             let other = order.iter().find(|node| **node != victim).expect("there are other nodes");
-            world.process(*other).expect("it was started").propose(world, forget).await;
+            world.process(*other).expect("it was started").propose(forget).await;
 
             if !is_refused {
                 world.start(victim).await;

@@ -71,7 +71,7 @@ async fn add_rule(world: &Rc<World>, prefix: &str) {
 
     let steps = async {
         pause(world).await;
-        process.propose(world, Command::RaisePinFence { fence: fence.clone() }).await;
+        process.propose(Command::RaisePinFence { fence: fence.clone() }).await;
 
         let moves = count(world, &fence).await;
         let counted: BTreeSet<_> = moves.partitions.iter().collect();
@@ -79,7 +79,7 @@ async fn add_rule(world: &Rc<World>, prefix: &str) {
 
         pause(world).await;
         world.count_success(format!("pin change {}", if is_safe { "made" } else { "refused" }));
-        process.propose(world, if is_safe { command } else { Command::LowerPinFence { node: fence.node } }).await;
+        process.propose(if is_safe { command } else { Command::LowerPinFence { node: fence.node } }).await;
     };
     process.while_alive(steps).await;
 }
@@ -143,7 +143,7 @@ async fn check(world: &Rc<World>, keys: &[String]) -> Result<(), String> {
 
 async fn propose(world: &Rc<World>, command: Command) {
     let process = world.nodes().find_map(|node| world.process(node)).expect("at most one node is down");
-    assert!(process.propose(world, command).await, "a healthy cluster commits");
+    assert!(process.propose(command).await, "a healthy cluster commits");
 }
 
 async fn pause(world: &World) {

@@ -528,7 +528,7 @@ impl World {
         let users = Default::default();
         let form =
             Command::Form { cluster_id: CLUSTER_ID, spec, nodes, table, namespaces, users, pin_rules, authority: None };
-        assert!(processes[0].propose(self, form).await, "a new log commits its first proposal");
+        assert!(processes[0].propose(form).await, "a new log commits its first proposal");
         let is_formed = |process: &Rc<Process>| process.core.view().metadata.is_formed();
         // The other nodes receive the metadata only after they are added as learners.
         while !processes[..voter_count].iter().all(is_formed) {

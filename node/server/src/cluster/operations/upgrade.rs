@@ -9,9 +9,9 @@
 //! orchestrator to restart the node, because dcache does not distribute binaries.
 
 use crate::cluster::Cluster;
-use crate::cluster::failback::is_failback_pending;
 use crate::cluster::rpc::Call;
 use dcache_cluster::metadata::{Command, Metadata, OperationStep};
+use dcache_node_control::failback::is_failback_pending;
 use dcache_node_io::sys::process;
 use dcache_node_io::sys::tasks::join_all;
 use dcache_protocol::control::{ApiError, ErrorCode};

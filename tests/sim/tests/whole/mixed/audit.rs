@@ -8,9 +8,11 @@ use super::rare::Rare;
 use super::unit::{KeyId, Outcome, Unit, args};
 use crate::net::{MS, now};
 use crate::world::leader;
+use dcache_node_control::failback::is_failback_pending;
 use dcache_protocol::resp::value::Value;
 use dcache_protocol::{NodeState, PartitionId};
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -190,6 +192,9 @@ impl Driver {
                 record.is_some_and(|it| it.state == NodeState::Up && it.incarnation == process.record.incarnation);
             if !is_up || process.core.view().epoch() != metadata.epoch {
                 return Some(format!("node {} is down or behind", process.index));
+            }
+            if process.control.wants_failback.load(Relaxed) && is_failback_pending(&metadata, &[process.record.id]) {
+                return Some(format!("partitions have not failed back to node {}", process.index));
             }
         }
 

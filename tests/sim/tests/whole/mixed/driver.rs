@@ -224,7 +224,7 @@ impl Driver {
 
         let first = self.world.process(0).expect("the first node is running");
         for change in changes {
-            assert!(first.propose(&self.world, change).await, "a healthy cluster commits a change");
+            assert!(first.propose(change).await, "a healthy cluster commits a change");
         }
 
         self.until_healthy().await?;

@@ -131,6 +131,8 @@ features! {
     ScriptsLoadedInTransactions: 300,
     /// Strings that fill a large part of their namespace.
     HugeValues: 200,
+    /// A node that has restarted takes its partitions back.
+    Failback: 500,
 }
 
 impl Feature {

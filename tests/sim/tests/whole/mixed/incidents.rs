@@ -5,6 +5,7 @@ use super::rare::Rare;
 use crate::net::{MS, now};
 use crate::world::World;
 use crate::{operator, persistence};
+use dcache_node_control::switchover::hand_over;
 use dcache_protocol::operation::{OperationKind, PlanRequest};
 use futures_util::future::join_all;
 use std::ops::Range;
@@ -230,18 +231,7 @@ async fn start_after(world: &Rc<World>, nodes: &[usize], downtime: Duration) {
 
 async fn switch_over(world: &World, node: usize) {
     let Some(process) = world.process(node) else { return };
-
-    let is_gradual = world.setting.mixed.is_some_and(|features| features.has(Feature::GradualSwitchovers));
-    let partitions_per_step = if is_gradual { 1 } else { usize::MAX };
-
-    for _ in 0..20 {
-        let metadata = process.core.view().metadata.clone();
-        for partition in metadata.partitions_of(process.record.id).take(partitions_per_step) {
-            process.with(|core| core.replicator().hand_over(partition));
-        }
-        process.flush();
-        sleep(MS * 10).await;
-    }
+    process.run(hand_over(&*process)).await;
 }
 
 /// Starts the node that is not a founder, and gives it partitions.
@@ -298,7 +288,7 @@ async fn run_operation(world: &Rc<World>, request: &PlanRequest) {
     let metadata = process.core.view().metadata.clone();
 
     if let Some(command) = operator::start(world, &metadata, request) {
-        process.while_alive(process.propose(world, command)).await;
+        process.propose(command).await;
     }
 
     let deadline = now() + Duration::from_secs(5);
