@@ -82,8 +82,7 @@ fn core_modules_import_downwards() {
         ("job", "script"),
     ];
 
-    let order =
-        "session gateway memcached script job round blocking handlers transaction write_scope isolation route node";
+    let order = "session gateway memcached script job round blocking handlers transaction write_scope isolation strategy route node";
     assert_eq!(upward_imports("node/core/src", order), BTreeSet::from(known));
 }
 

@@ -490,6 +490,26 @@ impl Command {
         removes || self.is_absolute(args)
     }
 
+    /// Returns `true` if running the request twice leaves the same data as running it once.
+    #[inline]
+    pub fn is_idempotent(&self, args: Args<'_>) -> bool {
+        if !self.is_write() {
+            return true;
+        }
+
+        match self.name {
+            "set" | "setnx" | "msetnx" | "getset" | "getdel" | "getex" | "persist" | "restore" => true,
+            "rename" | "renamenx" | "copy" | "move" | "flushdb" | "flushall" => true,
+            "hset" | "hmset" | "hsetnx" | "hdel" | "sadd" | "srem" | "smove" | "pfadd" | "xdel" | "xack" => true,
+            "zrem" | "zremrangebyscore" | "zremrangebylex" => true,
+            "zadd" => !args.iter().skip(2).take(4).any(|option| option.eq_ignore_ascii_case(b"incr")),
+            "sunionstore" | "sinterstore" | "sdiffstore" | "zunionstore" | "zinterstore" | "zdiffstore" => {
+                !args.iter().skip(2).any(|input| Some(input) == args.get(1))
+            }
+            _ => self.replaces_values(args),
+        }
+    }
+
     /// Returns `true` if the command takes about the same time whatever its key holds, so that consecutive requests can
     /// be timed together.
     pub fn is_steady(&self) -> bool {

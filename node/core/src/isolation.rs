@@ -4,20 +4,17 @@
 //! |---|---|
 //! | one key; `MGET`, `EXISTS` and `TOUCH` in eventual namespaces; a flush | announced; queued only after a conflict |
 //! | any other command with several keys; a transaction; a flush that the write log records | claims its keys |
-//! | the same, if it writes and has strong keys in several partitions, or if its [`Writes`] need an anchor | runs as a round |
+//! | the same, if a failover could split it ([`crate::strategy`]) | runs as a round |
 
 use crate::node::Node;
 use crate::route;
-use dcache_commands::{Command, InternalFlags, Routing, key_indexes, keys_of, written_keys};
+use dcache_commands::{Command, InternalFlags, Routing, key_indexes, keys_of};
+use dcache_protocol::SLOTS;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::{DATABASES, Relocated};
 use dcache_protocol::resp::parse::Args;
-use dcache_protocol::{PartitionId, SLOTS, Slot};
 use dcache_state::locks::{Claim, Denial, Grant, Holder, KeyGuard, Lock, OnConflict};
 use dcache_state::view::View;
-
-/// Size of a command above which a node may be unable to make room for its values.
-pub(crate) const LARGE_BYTES: usize = 1 << 20;
 
 /// The result of requesting access to a request's keys.
 pub(crate) enum Admission<'a> {
@@ -71,108 +68,9 @@ fn writes_fenced_key(
     command.is_write() && dcache_commands::keys_of(command, args).any(is_fenced)
 }
 
-/// Returns whether a node could refuse a command of `bytes` for lack of memory.
-pub(crate) fn may_not_fit(view: &View, command: &'static Command, args: Args<'_>, database: u16, bytes: usize) -> bool {
-    let may_refuse = |key| view.namespace(view.namespace_of(database, key)).may_refuse_for_memory();
-    // Commands such as `RENAME` also need memory, although Redis never refuses them.
-    let needs_memory = command.may_allocate() || (command.is_write() && !command.replaces_values(args));
-
-    needs_memory && (bytes > LARGE_BYTES || keys_of(command, args).any(may_refuse))
-}
-
 /// Qualifies an error which by itself would mean that the whole request has had no effect.
 pub(crate) fn after_partial_run(error: &WireError) -> WireError {
     WireError::Other(format!("{error} Part of the request may have run."))
-}
-
-/// The partitions in which a request has keys.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Spread {
-    first: Option<PartitionId>,
-    pub has_several: bool,
-    /// The slot of a strong key. A local one is preferred.
-    pub strong: Option<Slot>,
-}
-
-impl Spread {
-    /// Adds a key. Does nothing in a cluster without strong namespaces.
-    #[inline]
-    pub fn add(&mut self, node: &Node, view: &View, database: u16, key: &[u8]) {
-        if !node.replication().has_strong() {
-            return;
-        }
-        let slot = view.slot_in(database, key);
-        let partition = view.partition_of(slot);
-        self.has_several |= *self.first.get_or_insert(partition) != partition;
-        // Without replicas, the anchor's only holder decides. It is waited for, whereas a decider that is marked down is not.
-        let may_be_split = view.is_replicated(partition) || !view.owns_everything();
-        let is_strong = may_be_split && node.replication().is_strong(view.namespace_of(database, key));
-        if is_strong && (self.strong.is_none() || view.is_mine(slot)) {
-            self.strong = Some(slot);
-        }
-    }
-
-    /// Returns whether a failover could split a write to these keys although some of them are strong.
-    pub fn needs_anchor(self) -> bool {
-        self.has_several && self.strong.is_some()
-    }
-}
-
-/// Returns whether an anchor can keep a write to this key together with others through a failover.
-pub(crate) fn may_anchor(node: &Node, view: &View, database: u16, key: &[u8], slot: Slot) -> bool {
-    if !view.is_replicated_slot(slot) {
-        return false;
-    }
-
-    // A namespace with minority writes must not wait for its replicas.
-    let namespace = view.namespace_of(database, key);
-    node.replication().is_replicated(namespace) && !view.namespace(namespace).minority_writes
-}
-
-/// The keys that a request writes, in any namespace.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Writes {
-    /// Whether the request depends on watched keys. Set it before adding commands.
-    pub is_watched: bool,
-    first: Option<PartitionId>,
-    has_several_keys: bool,
-    has_several_partitions: bool,
-    /// The partition of a write that a failover must not separate from the others. A local one is preferred.
-    anchor: Option<PartitionId>,
-}
-
-impl Writes {
-    /// Adds the keys that a command writes.
-    pub fn add(&mut self, node: &Node, view: &View, command: &'static Command, args: Args<'_>, database: u16) {
-        if !command.is_write() || !view.has_replicas() {
-            return;
-        }
-
-        let replaces_values = !self.is_watched && command.replaces_values(args);
-        for key in written_keys(command, args) {
-            let slot = view.slot_in(database, key);
-            let partition = view.partition_of(slot);
-            self.has_several_keys |= self.first.is_some();
-            self.has_several_partitions |= *self.first.get_or_insert(partition) != partition;
-
-            // Applications must already cope with the loss of any one of these values.
-            let is_cached = replaces_values && !view.namespace(view.namespace_of(database, key)).protects_keys();
-            let is_preferred = self.anchor.is_none() || view.is_mine(slot);
-            if !is_cached && is_preferred && may_anchor(node, view, database, key, slot) {
-                self.anchor = Some(partition);
-            }
-        }
-    }
-
-    /// Returns the anchor for a round with these writes, if it needs one.
-    pub fn anchor(self) -> Option<PartitionId> {
-        self.anchor.filter(|_| self.has_several_keys)
-    }
-
-    /// Returns whether the writes need a round even on one node, because its partitions fail over separately.
-    pub fn needs_round(self) -> bool {
-        self.has_several_partitions && self.anchor.is_some()
-    }
 }
 
 impl Node {
@@ -197,31 +95,6 @@ impl Node {
         };
         let keys = keys_of(command, args).map(move |key| self.lock_on(view, database, key, command.is_read()));
         slots.map(Lock::on_slot).chain(keys)
-    }
-
-    pub(crate) fn spread_of(&self, view: &View, command: &'static Command, args: Args<'_>, database: u16) -> Spread {
-        let mut spread = Spread::default();
-        if self.replication().has_strong() {
-            for key in keys_of(command, args) {
-                spread.add(self, view, database, key);
-            }
-        }
-        spread
-    }
-
-    /// Returns whether a command must run as a round even if this node owns all of its keys.
-    #[inline]
-    pub(crate) fn needs_round(&self, view: &View, command: &'static Command, args: Args<'_>, database: u16) -> bool {
-        let writes_several = matches!(command.routing, Routing::Split(_) | Routing::SameSlot) && command.is_write();
-        if !writes_several {
-            return false;
-        }
-
-        let mut writes = Writes::default();
-        if view.may_refuse_writes() || !command.replaces_values(args) {
-            writes.add(self, view, command, args, database);
-        }
-        writes.needs_round() || self.spread_of(view, command, args, database).needs_anchor()
     }
 
     /// Announces a command. Returns `None` if another request holds one of its keys.
@@ -268,7 +141,7 @@ impl Node {
         database: u16,
     ) -> Admission<'_> {
         let is_atomic = match command.routing {
-            Routing::Split(_) if command.is_read() => self.spread_of(view, command, args, database).strong.is_some(),
+            Routing::Split(_) if command.is_read() => self.strong_slot(view, command, args, database).is_some(),
             gateway => matches!(gateway, Routing::Split(_) | Routing::SameSlot | Routing::Sequential),
         };
         let needs_claim = is_atomic && key_indexes(command, args).nth(1).is_some();

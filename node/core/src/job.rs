@@ -1,6 +1,5 @@
 //! Jobs: requests that complete after the call that received them has returned, and their results.
 
-use crate::isolation::Spread;
 use crate::node::Node;
 use crate::round::atomic::AtomicRequest;
 use crate::round::pipeline::PipelineReplies;
@@ -10,6 +9,7 @@ use crate::script::cache::Script;
 use crate::transaction::{self, Footprint};
 use dcache_commands::{Command, Routing};
 use dcache_protocol::NodeId;
+use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::{DataHeader, PeerCommand, RequestContext};
 use dcache_protocol::resp::parse::Args;
@@ -91,7 +91,8 @@ pub struct Job {
     pub(crate) script: Option<Arc<Script>>,
     /// The declared slots of a job for a thread, sorted and deduplicated, and the partitions that they are in.
     pub(crate) slots: Vec<u16>,
-    pub(crate) spread: Spread,
+    /// The slot of a declared key that is strong.
+    pub(crate) strong: Option<Slot>,
     /// Whether a job for a script thread may write.
     pub(crate) may_write: bool,
     /// The attempt that waits for its locks or for a thread.
@@ -199,7 +200,7 @@ impl Job {
             request,
             script: None,
             slots: Vec::new(),
-            spread: Spread::default(),
+            strong: None,
             may_write: false,
             attempt: Mutex::new(None),
             queued_claim: Mutex::new(None),
@@ -252,9 +253,9 @@ impl Job {
         }
 
         let script = crate::script::run::script_of(node, command, args);
-        let spread = node.spread_of(view, command, args, database);
+        let strong = node.strong_slot(view, command, args, database);
         let slots = sorted(route::slots_of(view, command, args, database));
-        Arc::new(Job { script, slots, spread, may_write: command.may_write(), ..Job::new(Kind::Thread, request, now) })
+        Arc::new(Job { script, slots, strong, may_write: command.may_write(), ..Job::new(Kind::Thread, request, now) })
     }
 
     /// Creates the job for an encoded [`PeerCommand::Exec`].
@@ -266,8 +267,8 @@ impl Job {
         let slots = sorted(footprint.locks.iter().map(|lock| lock.slot).collect());
         Arc::new(Job {
             slots,
-            spread: footprint.spread,
-            may_write: footprint.writes,
+            strong: footprint.profile.strong,
+            may_write: footprint.may_write,
             ..Job::new(Kind::Thread, request, now)
         })
     }

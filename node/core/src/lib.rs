@@ -32,6 +32,7 @@ mod round;
 pub mod route;
 pub mod script;
 pub mod session;
+mod strategy;
 pub mod transaction;
 mod write_scope;
 

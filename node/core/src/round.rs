@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! pipeline.rs   atomic.rs   script/attempt.rs    what to run, and when to retry
-//!          └── coordinator.rs ──┘                one attempt: prepare, collect the votes, decide
+//!     └ attempt.rs ┘             │               lock, run, commit and end, if the calls are known
+//!          └── coordinator.rs ───┘               prepare, collect the votes, decide
 //!                    │ commit/message.rs
 //!                 serve.rs ─ recovery.rs         a node's participants; ending them without the coordinator
 //!              participant.rs                    locks, deferred calls and undo data
@@ -11,6 +12,7 @@
 //! A round is driven by a task on a worker (`tasks.rs`), so it finishes even if its client disconnects.
 
 pub(crate) mod atomic;
+mod attempt;
 mod calls;
 pub(crate) mod compose;
 pub(crate) mod coordinator;

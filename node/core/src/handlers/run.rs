@@ -264,7 +264,7 @@ impl<'a> Invocation<'a> {
 
         let undo = match may_be_refused {
             false => Undo::None,
-            true if node.spread_of(view, self.command, self.args, self.database).strong.is_some() => Undo::Logged,
+            true if node.strong_slot(view, self.command, self.args, self.database).is_some() => Undo::Logged,
             true => Undo::Local,
         };
         let group = view.has_replicas().then(|| view.partition_of(place.slot));

@@ -7,25 +7,25 @@
 //! A read in eventual namespaces first runs without locks. Its result stands unless a round has committed a write to
 //! one of its slots while it ran.
 
-use super::coordinator::{Part, Round, may_be_torn, poll_batches};
+use super::attempt::Attempt;
+use super::coordinator::{Part, may_be_torn, poll_batches};
 use super::plan::Plan;
 use super::retry::{AbortCause, Retries, check_still_awaited, not_repeated};
 use super::tasks::{RoundContext, Task};
-use crate::isolation::{Spread, Writes, may_not_fit};
 use crate::job::{Job, JobState};
+use crate::strategy::{Profile, too_large_to_undo};
 use crate::transaction::{self, with_args};
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_commands::{self as command, Command, InternalFlags, Routing, keys_of};
+use dcache_commands::{self as command, Command, Routing};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::{DataHeader, PeerCommand};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use dcache_replication::commit::Cut;
-use dcache_replication::commit::message::{Locking, Timing};
+use dcache_replication::commit::message::Locking;
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::clients::memory::BufferCharge;
-use dcache_state::locks::Holder;
 use dcache_state::monitoring::stats::CommandOutcome;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,63 +41,19 @@ pub(crate) struct AtomicRequest {
     may_undo: bool,
     is_transaction: bool,
     only_reads: bool,
-    attempt: Option<Attempt>,
-}
-
-struct Attempt {
-    plan: Plan,
-    header: DataHeader,
-    mode: (Locking, Timing),
-    /// The slots to queue for before any call runs. Empty once they are held, or if the calls take their own locks.
-    locks: Vec<Part>,
-    /// `None` for a read without locks.
-    round: Option<Round>,
-    began: Duration,
-    /// The expected memory of the replies if they are large, and a reference that counts this attempt as such.
+    /// Whether a failure could leave a part of the request that its client cannot complete by repeating it.
+    needs_undo_data: bool,
+    stage: Stage,
+    /// The expected memory of the replies if they are large, and a reference that counts this request as such.
     large_replies: Option<(BufferCharge, Arc<()>)>,
 }
 
-/// The properties of a request that determine how it runs.
-#[derive(Default)]
-struct Survey {
-    plan: Plan,
-    spread: Spread,
-    written: Writes,
-    writes: bool,
-    flushes: bool,
-    /// Whether a node could reject its part for lack of memory.
-    may_not_fit: bool,
-}
-
-impl Survey {
-    fn add(
-        &mut self,
-        cx: &RoundContext<'_>,
-        database: u16,
-        command: &'static Command,
-        args: Args<'_>,
-        request: &[u8],
-    ) -> Result<(), WireError> {
-        // This node has lost slots since the transaction was routed, so it now needs a script thread.
-        if transaction::samples_cluster(cx.view, command, database) {
-            return Err(WireError::NotServing);
-        }
-
-        for key in keys_of(command, args) {
-            self.spread.add(cx.node, cx.view, database, key);
-        }
-
-        self.written.add(cx.node, cx.view, command, args, database);
-
-        self.may_not_fit |= may_not_fit(cx.view, command, args, database, request.len());
-        self.writes |= command.is_write();
-        self.flushes |= command.internal_flags.has(InternalFlags::FLUSHES);
-        self.plan.add(cx.view, database, command, args, request).map_err(|error| match error {
-            // The keys have moved apart, so the request must be routed again.
-            WireError::CrossSlot => WireError::NotServing,
-            error => error,
-        })
-    }
+#[expect(clippy::large_enum_variant, reason = "the task is boxed, and is usually in a round")]
+enum Stage {
+    Waiting,
+    /// A read without locks, which began at this time.
+    Unlocked(Plan, Duration),
+    Round(Attempt),
 }
 
 impl AtomicRequest {
@@ -109,34 +65,60 @@ impl AtomicRequest {
             may_undo: true,
             is_transaction: false,
             only_reads: false,
-            attempt: None,
+            needs_undo_data: false,
+            stage: Stage::Waiting,
+            large_replies: None,
         }
     }
 
-    fn survey(&mut self, cx: &RoundContext<'_>) -> Result<Survey, WireError> {
-        let view = cx.view;
+    /// Plans the request's calls, and returns their profile.
+    fn plan(&mut self, cx: &RoundContext<'_>) -> Result<(Plan, Profile), WireError> {
+        let RoundContext { node, view, .. } = *cx;
         let request = self.job.request();
-        let mut survey = Survey::default();
         let database = view.database(request.context.database % DATABASES);
 
-        let surveyed = with_args(&request.bytes, |args| {
+        let mut plan = Plan::default();
+        let mut profile = Profile::default();
+        let mut is_idempotent = true;
+
+        let planned = with_args(&request.bytes, |args| {
             self.is_transaction = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
-            if !self.is_transaction {
-                let command = command::resolve(args)?;
-                return survey.add(cx, database, command, args, &request.bytes);
+            let (watched, queued) = self.is_transaction.then(|| transaction::parts_of(database, args)).unzip();
+
+            for (database, key, fingerprint) in watched.into_iter().flatten() {
+                profile.watch(node, view, database, key);
+                plan.work_for(view, view.slot_in(database, key))?.add_watched(database, key, fingerprint);
             }
 
-            let (watched, requests) = transaction::parts_of(database, args);
-            for (database, key, fingerprint) in watched {
-                survey.written.is_watched = true;
-                survey.spread.add(cx.node, view, database, key);
-                survey.plan.work_for(view, view.slot_in(database, key))?.add_watched(database, key, fingerprint);
+            let mut add = |database, command: &'static Command, args: Args<'_>, bytes: &[u8]| {
+                // This node has lost slots since the transaction was routed, so it now needs a script thread.
+                if transaction::samples_cluster(view, command, database) {
+                    return Err(WireError::NotServing);
+                }
+
+                is_idempotent = is_idempotent && command.is_idempotent(args);
+                profile.add(node, view, command, args, database, bytes.len());
+                plan.add(view, database, command, args, bytes)
+            };
+            match queued {
+                Some(queued) => {
+                    transaction::try_each(view, database, queued, |it| add(it.database, it.command, it.args, it.bytes))
+                }
+                None => add(database, command::resolve(args)?, args, &request.bytes),
             }
-            transaction::try_each(view, database, requests, |queued| {
-                survey.add(cx, queued.database, queued.command, queued.args, queued.bytes)
-            })
         });
-        surveyed.unwrap_or(Err(WireError::Syntax)).map(|()| survey)
+
+        match planned.unwrap_or(Err(WireError::Syntax)) {
+            // The keys have moved apart, so the request must be routed again.
+            Err(WireError::CrossSlot) => return Err(WireError::NotServing),
+            planned => planned?,
+        }
+
+        // Only a pipeline's units get a group on their owner.
+        profile.spans_nodes = true;
+        profile.covers_nodes = plan.covers_nodes();
+        self.needs_undo_data = !is_idempotent && profile.strategy().anchor.is_some();
+        Ok((plan, profile))
     }
 
     /// Returns whether one of the request's commands can be expensive enough to make a node fail.
@@ -156,68 +138,70 @@ impl AtomicRequest {
         found == Some(true)
     }
 
-    /// Plans the next attempt, or returns `None` if it must wait.
-    fn begin(&mut self, cx: &RoundContext<'_>) -> Result<Option<Attempt>, WireError> {
+    /// Starts the next attempt, unless it must wait.
+    fn begin(&mut self, cx: &RoundContext<'_>) -> Result<Stage, WireError> {
         if !self.retries.is_due(cx) || (self.only_reads && lacks_buffer_space(cx)) {
-            return Ok(None);
-        }
-        let Survey { plan, spread, written, writes, flushes, may_not_fit } = self.survey(cx)?;
-        self.only_reads = !writes;
-        if self.only_reads && lacks_buffer_space(cx) {
-            return Ok(None);
+            return Ok(Stage::Waiting);
         }
 
-        if writes {
+        let (plan, profile) = self.plan(cx)?;
+        self.only_reads = !profile.writes;
+        if profile.writes {
             check_still_awaited(cx, &self.job)?;
+        } else if lacks_buffer_space(cx) {
+            return Ok(Stage::Waiting);
+        } else if self.may_read_unlocked && !self.is_transaction && profile.strong.is_none() {
+            return Ok(Stage::Unlocked(plan, cx.now));
         }
 
-        let is_unlocked = self.may_read_unlocked && !writes && !self.is_transaction && spread.strong.is_none();
-        if !is_unlocked && !self.retries.may_start(cx, plan.parts.iter().map(|part| part.node))? {
-            return Ok(None);
+        if !self.retries.may_start(cx, plan.parts.iter().map(|part| part.node))? {
+            return Ok(Stage::Waiting);
         }
 
-        let anchor = spread.strong.map(|slot| cx.view.partition_of(slot)).or(written.anchor());
-        // `KEYS` must run when its step has checked the node's partitions. They can change before the commit.
-        let runs_early = (writes && (anchor.is_some() || may_not_fit)) || plan.covers_nodes();
-        let is_tentative = self.may_undo && !flushes && runs_early;
-        let timing = if is_tentative { Timing::Tentative } else { Timing::Deferred };
-        let (locking, holder) = match self.retries.conflicts {
-            0 => (Locking::Try, Holder::Brief),
-            _ => (Locking::Ordered, Holder::Round),
-        };
+        let header = self.job.request().header(cx.view, profile.covers_nodes);
+        let locking = if self.retries.conflicts == 0 { Locking::Try } else { Locking::Ordered };
+        let mut attempt = Attempt::new(cx, header, plan, locking, &self.retries);
 
-        let mut round = (!is_unlocked).then(|| Round::new(cx, holder, self.retries.probe_timeout(cx)));
-        if is_tentative && let Some(round) = &mut round {
-            match anchor {
-                Some(partition) => round.anchor_in(cx, partition),
-                None if writes => round.log_undo(cx),
-                None => {}
+        let strategy = profile.strategy();
+        if strategy.is_tentative && self.may_undo {
+            attempt.make_tentative(cx, strategy.anchor.map(|slot| cx.view.partition_of(slot)), profile.writes);
+
+            if self.is_transaction && locking == Locking::Ordered && attempt.plan.parts.len() > 1 {
+                attempt.locks = attempt.plan.locking_parts(cx.view);
             }
         }
-
-        let locks_first = self.is_transaction && is_tentative && locking == Locking::Ordered && plan.parts.len() > 1;
-        let locks = if locks_first { plan.locking_parts(cx.view) } else { Vec::new() };
-
-        let header = self.job.request().header(cx.view, plan.covers_nodes());
-        Ok(Some(Attempt { plan, header, mode: (locking, timing), locks, round, began: cx.now, large_replies: None }))
+        Ok(Stage::Round(attempt))
     }
 
     /// Returns the reply, or `None` while the request is in progress.
     fn advance(&mut self, cx: &RoundContext<'_>) -> Result<Option<ReplyBuffer>, WireError> {
         loop {
-            if self.attempt.is_none() {
-                self.attempt = self.begin(cx)?;
+            if matches!(self.stage, Stage::Waiting) {
+                self.stage = self.begin(cx)?;
             }
-            let Some(attempt) = &mut self.attempt else { return Ok(None) };
-            let Some(result) = attempt.poll(cx, self.is_transaction) else {
-                attempt.charge_replies(cx);
+
+            let (result, plan) = match &mut self.stage {
+                Stage::Waiting => return Ok(None),
+                Stage::Unlocked(plan, began) => {
+                    let header = self.job.request().header(cx.view, plan.covers_nodes());
+                    (poll_unlocked(cx, header, plan, *began), &*plan)
+                }
+                Stage::Round(attempt) => (poll_round(cx, attempt, self.is_transaction), &attempt.plan),
+            };
+            let Some(result) = result else {
+                self.large_replies = charge_replies(cx, &plan.parts);
                 return Ok(None);
             };
 
-            if let Some(round) = self.attempt.take().and_then(|attempt| attempt.round) {
-                round.detach(cx);
+            self.large_replies = None;
+            if let Stage::Round(attempt) = std::mem::replace(&mut self.stage, Stage::Waiting) {
+                attempt.round.detach(cx);
             }
 
+            let result = match result {
+                Err(AbortCause::CannotUndo) if self.needs_undo_data => Err(AbortCause::Failed(too_large_to_undo())),
+                result => result,
+            };
             let abort_cause = match result {
                 Ok(reply) => return Ok(Some(reply)),
                 Err(AbortCause::Changed) => {
@@ -247,95 +231,91 @@ impl Task for AtomicRequest {
     }
 }
 
-impl Attempt {
-    fn poll(&mut self, cx: &RoundContext<'_>, is_transaction: bool) -> Option<Result<ReplyBuffer, AbortCause>> {
-        let version = self.header.context.version;
-        let is_tentative = self.mode.1 == Timing::Tentative;
-        let Some(round) = &mut self.round else {
-            return poll_batches(cx, self.header, &mut self.plan.parts).then(|| self.unlocked_result(cx));
-        };
+/// Returns the reply of a round or the reason why it has none, once that is known.
+fn poll_round(
+    cx: &RoundContext<'_>,
+    attempt: &mut Attempt,
+    is_transaction: bool,
+) -> Option<Result<ReplyBuffer, AbortCause>> {
+    let version = attempt.header.context.version;
+    let is_tentative = attempt.is_tentative();
 
-        if !self.locks.is_empty() {
-            round.poll_prepare(cx, self.header, self.mode, &mut self.locks).then_some(())?;
-            self.locks.clear();
-            self.mode.0 = Locking::Try;
+    attempt.poll_locks(cx);
+    if attempt.poll_calls(cx) {
+        let round = &mut attempt.round;
+        if is_tentative && !is_transaction && round.abort_cause.is_none() {
+            // A command that fails on one node must not take effect on the others.
+            attempt.plan.merge(cx, version, &mut Vec::new(), |_, reply| {
+                let text = reply.strip_prefix(b"-").map(|text| String::from_utf8_lossy(text.trim_ascii_end()));
+                round.abort_cause = text.map(|text| AbortCause::Failed(WireError::Other(text.into())));
+            });
+        }
+        round.finish(cx, Cut::COMMIT);
+    }
+    if attempt.round.is_open() {
+        return None;
+    }
 
-            if round.abort_cause.is_some() {
-                round.finish(cx, Cut::ABORT);
-            }
+    let ended = attempt.round.poll_end(cx);
+    if attempt.round.is_committed() && (is_tentative || ended.is_some()) {
+        attempt.collect_replies(cx);
+        let Attempt { round, plan, .. } = attempt;
+        if !plan.writes() && exceeds_reply_limit(cx, &plan.parts) {
+            return Some(Err(AbortCause::Failed(WireError::ReplyTooLarge)));
         }
 
         let mut bytes = Vec::new();
-        if round.is_open() {
-            round.poll_prepare(cx, self.header, self.mode, &mut self.plan.parts).then_some(())?;
-            if is_tentative && !is_transaction && round.abort_cause.is_none() {
-                // A command that fails on one node must not take effect on the others.
-                self.plan.merge(cx, version, &mut Vec::new(), |_, reply| {
-                    let text = reply.strip_prefix(b"-").map(|text| String::from_utf8_lossy(text.trim_ascii_end()));
-                    round.abort_cause = text.map(|text| AbortCause::Failed(WireError::Other(text.into())));
-                });
-            }
-            round.finish(cx, Cut::COMMIT);
+        if is_transaction {
+            Reply::new(&mut bytes, version).array(plan.len());
         }
-
-        let ended = round.poll_end(cx);
-        if round.is_committed() && (is_tentative || ended.is_some()) {
-            if !is_tentative {
-                round.take_deferred(cx, &mut self.plan.parts);
-            }
-            if !self.plan.writes() && exceeds_reply_limit(cx, &self.plan.parts) {
-                return Some(Err(AbortCause::Failed(WireError::ReplyTooLarge)));
-            }
-            if is_transaction {
-                Reply::new(&mut bytes, version).array(self.plan.len());
-            }
-            let count = |command, reply: &[u8]| _ = is_transaction.then(|| count(cx, command, reply));
-            if self.plan.merge(cx, version, &mut bytes, count).is_some() {
-                return Some(Ok(ReplyBuffer { bytes, commit_waits: std::mem::take(&mut round.local.commit_waits) }));
-            }
+        let count = |command, reply: &[u8]| _ = is_transaction.then(|| count(cx, command, reply));
+        if plan.merge(cx, version, &mut bytes, count).is_some() {
+            return Some(Ok(ReplyBuffer { bytes, commit_waits: std::mem::take(&mut round.local.commit_waits) }));
         }
-
-        Some(Err(match ended {
-            None if !round.is_overdue(cx) => return None,
-            Some(Cut::ABORT) if round.doubt.is_none() => round.abort_cause.take().unwrap_or(AbortCause::Abandoned),
-            _ if !self.plan.writes() => AbortCause::Abandoned,
-            _ => AbortCause::Failed(round.unconfirmed(cx)),
-        }))
     }
 
-    /// Charges the replies that wait for those of other nodes, which are expected to be about as large.
-    fn charge_replies(&mut self, cx: &RoundContext<'_>) {
-        let responses = self.plan.parts.iter().filter_map(|part| part.result.as_ref()?.as_ref().ok());
-        let largest = responses.map(|response| response.replies.len()).max().unwrap_or(0);
-        if largest < CHARGED_REPLY_BYTES {
-            return;
-        }
+    let Attempt { round, plan, .. } = attempt;
+    Some(Err(match ended {
+        None if !round.is_overdue(cx) => return None,
+        Some(Cut::ABORT) if round.doubt.is_none() => round.abort_cause.take().unwrap_or(AbortCause::Abandoned),
+        _ if !plan.writes() => AbortCause::Abandoned,
+        _ => AbortCause::Failed(round.unconfirmed(cx)),
+    }))
+}
 
-        let charge = BufferCharge::new(cx.node.clients().memory(), largest * self.plan.parts.len());
-        self.large_replies = Some((charge, Arc::clone(&cx.node.rounds.large_reads)));
+/// Like [`poll_round`], for a read without locks that was sent at `began`.
+fn poll_unlocked(
+    cx: &RoundContext<'_>,
+    header: DataHeader,
+    plan: &mut Plan,
+    began: Duration,
+) -> Option<Result<ReplyBuffer, AbortCause>> {
+    if !poll_batches(cx, header, &mut plan.parts) {
+        return None;
     }
 
-    fn unlocked_result(&self, cx: &RoundContext<'_>) -> Result<ReplyBuffer, AbortCause> {
-        self.plan.parts.iter().find_map(Part::abort_cause).map_or(Ok(()), Err)?;
-
-        if may_be_torn(cx, self.began, &self.plan.parts) && !is_broken(Rule::ReadsCheckStamps) {
-            return Err(AbortCause::Conflict);
-        }
-
-        if exceeds_reply_limit(cx, &self.plan.parts) {
-            return Err(AbortCause::Failed(WireError::ReplyTooLarge));
-        }
-
-        self.merge_unlocked(cx).ok_or(AbortCause::Conflict)
+    if let Some(abort_cause) = plan.parts.iter().find_map(Part::abort_cause) {
+        return Some(Err(abort_cause));
     }
-
-    fn merge_unlocked(&self, cx: &RoundContext<'_>) -> Option<ReplyBuffer> {
-        debug_assert!(!may_be_torn(cx, self.began, &self.plan.parts), "a read without locks overlaps no round");
-
-        let mut reply = ReplyBuffer::default();
-        self.plan.merge(cx, self.header.context.version, &mut reply.bytes, |_, _| {})?;
-        Some(reply)
+    if may_be_torn(cx, began, &plan.parts) && !is_broken(Rule::ReadsCheckStamps) {
+        return Some(Err(AbortCause::Conflict));
     }
+    if exceeds_reply_limit(cx, &plan.parts) {
+        return Some(Err(AbortCause::Failed(WireError::ReplyTooLarge)));
+    }
+    debug_assert!(!may_be_torn(cx, began, &plan.parts), "a read without locks overlaps no round");
+
+    let mut reply = ReplyBuffer::default();
+    let merged = plan.merge(cx, header.context.version, &mut reply.bytes, |_, _| {});
+    Some(merged.map(|()| reply).ok_or(AbortCause::Conflict))
+}
+
+/// Charges the replies that wait for those of other nodes, which are expected to be about as large.
+fn charge_replies(cx: &RoundContext<'_>, parts: &[Part]) -> Option<(BufferCharge, Arc<()>)> {
+    let largest = parts.iter().map(|part| part.replies().len()).max().filter(|bytes| *bytes >= CHARGED_REPLY_BYTES)?;
+    let charge = BufferCharge::new(cx.node.clients().memory(), largest * parts.len());
+
+    Some((charge, Arc::clone(&cx.node.rounds.large_reads)))
 }
 
 /// Returns whether the nodes' replies are too large to be merged. As on one node, the largest part does not count.

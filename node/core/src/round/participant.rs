@@ -652,7 +652,7 @@ fn run_committed(
     });
 
     // The lease was checked when the locks were taken. Losing it since must not split the round.
-    let is_guarded = call.place.is_none() || node.spread_of(view, command, args, database).strong.is_some();
+    let is_guarded = call.place.is_none() || node.strong_slot(view, command, args, database).is_some();
     let mode = if is_guarded { RunMode::Admitted } else { RunMode::Committed };
     let invocation = calls.invocation(site, call, mode).prepared();
 

@@ -14,8 +14,8 @@
 //! The units that are left over return to their session (`session/pipeline.rs`). The first of them then runs as an
 //! ordinary request, which waits for its own keys and gets its own errors.
 
-mod attempt;
 mod hot_slot;
+mod joined;
 mod queues;
 
 pub(super) use hot_slot::HotSlot;
@@ -26,12 +26,12 @@ use super::coordinator::{Part, may_be_torn, poll_batches};
 use super::retry::AbortCause;
 use super::tasks::{RoundContext, Task};
 use crate::job::{Job, JobState};
-use attempt::Attempt;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::{DataHeader, RequestContext};
 use dcache_protocol::{Epoch, Slot};
 use dcache_replication::commit::message::Locking;
 use dcache_state::sub_request::ForwardError;
+use joined::JoinedRuns;
 use queues::{Class, Place};
 use std::sync::Arc;
 use std::time::Duration;
@@ -155,7 +155,7 @@ struct Pipeline {
     /// The queue that starts no other round until this task passes it on.
     queue: Option<(Place, Class)>,
     runs: Vec<Run>,
-    attempt: Option<Box<Attempt>>,
+    joined: Option<Box<JoinedRuns>>,
     /// Time at which a queued round's attempt began, until it has reached its time limit.
     began: Option<Duration>,
     /// Whether runs have joined the round after it had queued for its keys. They do so in one attempt only.
@@ -180,7 +180,7 @@ impl Pipeline {
             stage,
             queue,
             runs,
-            attempt: None,
+            joined: None,
             began: None,
             has_late_runs: false,
             is_restarting: false,
@@ -220,7 +220,7 @@ impl Pipeline {
     }
 
     /// Starts the round. Returns `None` if it has no runs, or needs a node that is silent.
-    fn begin(&mut self, cx: &RoundContext<'_>) -> Option<Box<Attempt>> {
+    fn begin(&mut self, cx: &RoundContext<'_>) -> Option<Box<JoinedRuns>> {
         self.take_waiting(cx, 0);
 
         let first = self.runs.first()?;
@@ -236,42 +236,42 @@ impl Pipeline {
         }
 
         let only_slot = hot_slot::shared_by(&self.runs).filter(|_| !self.is_repeated);
-        Attempt::new(cx, &self.runs, locking, only_slot).map(Box::new)
+        JoinedRuns::new(cx, &self.runs, locking, only_slot).map(Box::new)
     }
 
     /// Returns the number of leading units that have or may have run, or the reason why none has.
-    fn advance(&mut self, cx: &RoundContext<'_>, attempt: &mut Attempt) -> Option<Result<usize, AbortCause>> {
-        if attempt.poll_locks(cx) == Some(true) && !self.has_late_runs {
+    fn advance(&mut self, cx: &RoundContext<'_>, joined: &mut JoinedRuns) -> Option<Result<usize, AbortCause>> {
+        if joined.attempt.poll_locks(cx) == Some(true) && !self.has_late_runs {
             // The contended keys are held now, so the runs that have arrived meanwhile need not wait for another round.
             let known = self.runs.len();
             self.take_waiting(cx, known);
             self.has_late_runs = self.runs.len() > known;
-            attempt.extend(&self.runs);
+            joined.extend(&self.runs);
         }
 
-        if self.should_restart(cx, attempt) {
+        if self.should_restart(cx, joined) {
             self.restarts += 1;
-            self.is_restarting = attempt.stop_waiting(cx);
+            self.is_restarting = joined.stop_waiting(cx);
             cx.node.stats().worker(cx.thread).restarted_rounds.add(1);
         }
 
-        attempt.poll_prepare(cx);
-        self.limit_waiting(cx, attempt);
-        attempt.poll_result(cx)
+        joined.poll_prepare(cx);
+        self.limit_waiting(cx, joined);
+        joined.poll_result(cx)
     }
 
     /// Returns whether a queued round should give up its place, because as many runs have arrived behind it. Otherwise,
     /// the first client to return from a round would get the next one to itself, and the others would wait for both.
-    fn should_restart(&self, cx: &RoundContext<'_>, attempt: &Attempt) -> bool {
+    fn should_restart(&self, cx: &RoundContext<'_>, joined: &JoinedRuns) -> bool {
         let Some((place, class)) = self.queue else { return false };
 
         self.restarts < RESTARTS_MAX
-            && attempt.is_waiting_for_first_node()
+            && joined.is_waiting_for_first_node()
             && cx.node.rounds.queues.has_batch(place, class, &self.runs)
     }
 
     /// Ends a queued round's wait for its keys, and starts the node's next round, once the wait has taken too long.
-    fn limit_waiting(&mut self, cx: &RoundContext<'_>, attempt: &mut Attempt) {
+    fn limit_waiting(&mut self, cx: &RoundContext<'_>, joined: &mut JoinedRuns) {
         let queues = &cx.node.rounds.queues;
         let is_late = || self.began.is_some_and(|began| cx.since(began) >= queues.lock_timeout());
         if self.is_restarting || !is_late() {
@@ -279,13 +279,13 @@ impl Pipeline {
         }
 
         // The timeout depends on the latency, which a node does not know before its first commit.
-        if !attempt.poll_latency(cx) || !is_late() {
+        if !joined.poll_latency(cx) || !is_late() {
             return;
         }
 
         self.began = None;
         self.pass_on_queue(cx);
-        if attempt.stop_waiting(cx) {
+        if joined.stop_waiting(cx) {
             queues.note_timeout();
         }
     }
@@ -294,15 +294,15 @@ impl Pipeline {
     fn conclude(
         &mut self,
         cx: &RoundContext<'_>,
-        attempt: Box<Attempt>,
+        joined: Box<JoinedRuns>,
         result: Result<usize, AbortCause>,
     ) -> Option<AbortCause> {
-        if self.stage == Stage::Queued && attempt.is_tentative() {
+        if self.stage == Stage::Queued && joined.attempt.is_tentative() {
             cx.node.rounds.hot_slot.observe(cx.view, &self.runs, cx.now);
         }
 
         let stats = cx.node.stats().worker(cx.thread);
-        let started = attempt.conclude(cx, *result.as_ref().unwrap_or(&0), &mut self.runs);
+        let started = joined.conclude(cx, *result.as_ref().unwrap_or(&0), &mut self.runs);
 
         stats.round_retries.add(u64::from(result.is_err()));
         if started > 1 {
@@ -339,17 +339,17 @@ impl Pipeline {
 impl Task for Pipeline {
     fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
         let abort_cause = loop {
-            let Some(mut attempt) = self.attempt.take().or_else(|| self.begin(cx)) else {
+            let Some(mut joined) = self.joined.take().or_else(|| self.begin(cx)) else {
                 break Some(AbortCause::Abandoned);
             };
-            let Some(result) = self.advance(cx, &mut attempt) else {
-                self.attempt = Some(attempt);
+            let Some(result) = self.advance(cx, &mut joined) else {
+                self.joined = Some(joined);
                 return false;
             };
 
             // The next attempt queues for all keys, including those of late runs.
-            self.is_repeated = result == Err(AbortCause::Conflict) && attempt.has_unqueued_keys();
-            let abort_cause = self.conclude(cx, attempt, result);
+            self.is_repeated = result == Err(AbortCause::Conflict) && joined.has_unqueued_keys();
+            let abort_cause = self.conclude(cx, joined, result);
             if !self.is_repeated && !std::mem::take(&mut self.is_restarting) {
                 break abort_cause;
             }

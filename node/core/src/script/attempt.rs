@@ -13,13 +13,13 @@
 use super::in_round::Confinement;
 use super::publish::Messages;
 use super::{PEER_WAITS, Scripts};
-use crate::isolation::LARGE_BYTES;
 use crate::job::{Job, JobState};
 use crate::node::Node;
 use crate::round::coordinator::{Part, Round};
 use crate::round::plan::{Plan, all_owners};
 use crate::round::retry::{AbortCause, Retries, check_still_awaited};
 use crate::round::tasks::{RoundContext, Task};
+use crate::strategy::{LARGE_BYTES, too_large_to_undo};
 use crate::transaction::with_request;
 use dcache_commands::{Routing, keys_of};
 use dcache_protocol::error::WireError;
@@ -69,6 +69,8 @@ pub(crate) struct Attempt {
     pub(super) timing: Timing,
     pub(super) history: History,
     pub(super) messages: Messages,
+    /// Whether repeating the calls so far would change nothing further.
+    pub(super) is_idempotent: bool,
     pub(super) remote_calls: u64,
     /// The number of `SCAN` calls without a `COUNT`.
     pub(super) scans: u32,
@@ -92,6 +94,7 @@ impl Attempt {
             timing,
             history,
             messages: Messages::default(),
+            is_idempotent: true,
             remote_calls: 0,
             scans: 0,
             epoch,
@@ -120,9 +123,9 @@ impl Attempt {
         let has_clean =
             !clean.is_empty() && held.iter().filter_map(|slot| Slot::new(*slot)).any(|slot| clean.contains(slot));
         let may_be_refused = cx.view.may_refuse_writes() || job.request().bytes.len() > LARGE_BYTES || has_clean;
-        let needs_undo = !is_contained || is_spread || job.spread.strong.is_some() || may_be_refused;
+        let needs_undo = !is_contained || is_spread || job.strong.is_some() || may_be_refused;
 
-        let history = History { anchor: job.spread.strong, ..History::default() };
+        let history = History { anchor: job.strong, ..History::default() };
         let timing = if needs_undo { Timing::Tentative } else { Timing::Irreversible };
         let mut attempt = Attempt::new(cx, job, history, held, timing);
 
@@ -193,6 +196,10 @@ impl Attempt {
             result = JobState::Refused(WireError::TryAgain { reason: reason.into() });
         }
 
+        if self.round.abort_cause == Some(AbortCause::CannotUndo) && self.needs_undo_data(cx) {
+            self.round.abort_cause = Some(AbortCause::Failed(too_large_to_undo()));
+        }
+
         if self.remote_calls > 0 && self.round.abort_cause.is_none() {
             self.record_remote_calls(cx, job);
         }
@@ -214,6 +221,12 @@ impl Attempt {
         }
         cx.spawn(ending);
         false
+    }
+
+    /// Returns whether a failure could leave a part of the job that its client cannot complete by repeating it.
+    fn needs_undo_data(&self, cx: &RoundContext<'_>) -> bool {
+        let is_spread = !self.round.is_alone() || spans_partitions(cx, &self.held);
+        !self.is_idempotent && is_spread && self.round.anchor().is_some()
     }
 
     /// Adds the attempt's round trips to the stats, if the job is a single script.

@@ -8,13 +8,14 @@ use super::attempt::Attempt;
 use super::machine::{ScriptHost, stopped};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
-use crate::isolation::{Spread, after_partial_run, is_refusal, may_anchor};
+use crate::isolation::{after_partial_run, is_refusal};
 use crate::job::{AbortReason, Job};
 use crate::round::compose::Composed;
 use crate::round::plan::{Plan, all_owners, owner_of};
 use crate::round::retry::AbortCause;
 use crate::round::tasks::RoundContext;
 use crate::route::{self, Route};
+use crate::strategy::{is_strong, may_anchor};
 use crate::transaction::with_call;
 use dcache_commands::{Command, InternalFlags, Routing, keys_of, written_keys};
 use dcache_keyspace::KeyPlace;
@@ -88,9 +89,12 @@ impl<'a> Execution<'a> {
                 all_owners(self.view).map_err(|error| self.stop_if_down(error))?;
                 self.attempt.history.needs_all_nodes = true;
             }
+            // No flush can be undone, so refusing this one would refuse them all.
+            self.attempt.is_idempotent = true;
             return self.fail(AbortCause::CannotUndo);
         }
 
+        self.attempt.is_idempotent = self.attempt.is_idempotent && command.is_idempotent(args);
         if !matches!(target.route, Route::Local) {
             self.check_may_leave()?;
         }
@@ -237,10 +241,12 @@ impl<'a> Execution<'a> {
     /// Anchors the round if the key is strong.
     #[inline]
     fn use_key(&mut self, database: u16, key: &[u8]) -> Result<(), WireError> {
-        let mut spread = Spread::default();
-        spread.add(&self.host.node, self.view, database, key);
+        if !self.host.node.replication().has_strong() {
+            return Ok(());
+        }
 
-        if spread.strong.is_some() { self.anchor_at(self.view.slot_in(database, key)) } else { Ok(()) }
+        let slot = self.view.slot_in(database, key);
+        if is_strong(&self.host.node, self.view, database, key, slot) { self.anchor_at(slot) } else { Ok(()) }
     }
 
     /// Anchors a round that may write before it sends a step for the key. The deciders cannot change after that.

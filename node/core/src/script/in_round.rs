@@ -119,7 +119,7 @@ fn confine(
     attempt.held.dedup();
 
     // The coordinator makes the round strong only for the keys that it can see.
-    let declares_strong = cx.node.spread_of(cx.view, command, args, database).strong.is_some();
+    let declares_strong = cx.node.strong_slot(cx.view, command, args, database).is_some();
     let allows_strong = declares_strong && participant.is_anchored();
 
     attempt.confinement = Some(Confinement { partition: partition?, allows_strong });

@@ -7,11 +7,11 @@
 use super::Session;
 use super::batch::ParsedRequest;
 use super::plain::Common;
-use crate::isolation::{Spread, Writes, may_not_fit};
 use crate::node::Node;
 use crate::round::pipeline::{BYTES_MAX, Needs};
 use crate::round::plan::owner_of;
 use crate::script::run::cached_script_of;
+use crate::strategy::{Profile, is_strong};
 use dcache_commands::{Categories, Command, InternalFlags, Routing, keys_of};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{NodeId, Slot};
@@ -57,7 +57,8 @@ struct Survey<'a> {
     bytes: usize,
     writes: bool,
     needs: Needs,
-    spread: Spread,
+    /// The slot of a strong key. A local one is preferred.
+    strong: Option<Slot>,
     /// A slot of this node that the run uses.
     local: Option<Slot>,
 }
@@ -66,13 +67,8 @@ struct Survey<'a> {
 #[derive(Default)]
 struct Compound {
     owner: Option<NodeId>,
-    has_several_owners: bool,
     local: Option<Slot>,
-    spread: Spread,
-    written: Writes,
-    writes: bool,
-    /// Whether the unit may have to be undone after it has begun to write.
-    needs_undo: bool,
+    profile: Profile,
     may_grow: bool,
     uses_hot_slot: bool,
 }
@@ -104,7 +100,7 @@ impl Session {
             bytes: 0,
             writes: false,
             needs: Needs::default(),
-            spread: Spread::default(),
+            strong: None,
             local: None,
         };
 
@@ -185,13 +181,14 @@ impl Survey<'_> {
         let owner = owner_of(self.view, slot).ok()?;
         let replication = self.node.replication();
 
-        let is_strong = replication.has_strong() && replication.is_strong(self.view.namespace_of(self.database, key));
-        if (is_strong && !self.admits_all_units) || (command.is_read() && self.may_read_replica(key)) {
+        let is_in_strong_namespace =
+            replication.has_strong() && replication.is_strong(self.view.namespace_of(self.database, key));
+        if (is_in_strong_namespace && !self.admits_all_units) || (command.is_read() && self.may_read_replica(key)) {
             return None;
         }
 
-        if is_strong {
-            self.spread.add(self.node, self.view, self.database, key);
+        if is_in_strong_namespace && is_strong(self.node, self.view, self.database, key, slot) {
+            self.add_strong(slot);
         }
         if owner == self.view.me {
             self.local = Some(slot);
@@ -200,7 +197,7 @@ impl Survey<'_> {
             self.writes = true;
             self.needs.may_grow |= may_grow_string(command);
         }
-        Some(Unit { requests: 1, owner: Some(owner), is_compound: false, is_strong })
+        Some(Unit { requests: 1, owner: Some(owner), is_compound: false, is_strong: is_in_strong_namespace })
     }
 
     /// Adds a script whose first key is in `slot`. Returns `None` if it is unlikely to stay in that partition, or to be short.
@@ -223,11 +220,9 @@ impl Survey<'_> {
         let compound = Compound {
             owner: Some(owner),
             local: (owner == view.me).then_some(slot),
-            spread: node.spread_of(view, command, args, database),
-            writes: true,
-            needs_undo: true,
+            profile: Profile::of_script(node.strong_slot(view, command, args, database)),
             uses_hot_slot: self.hot_slot == Some(slot),
-            ..Compound::default()
+            may_grow: false,
         };
         Some(self.add_compound(&compound, 1))
     }
@@ -248,44 +243,44 @@ impl Survey<'_> {
             let slot = view.slot_in(database, key);
             let owner = owner_of(view, slot).ok()?;
 
-            compound.has_several_owners |= *compound.owner.get_or_insert(owner) != owner;
+            compound.profile.spans_nodes |= *compound.owner.get_or_insert(owner) != owner;
             compound.uses_hot_slot |= self.hot_slot == Some(slot);
-            compound.spread.add(node, view, database, key);
             if owner == view.me {
                 compound.local = Some(slot);
             }
         }
 
-        compound.written.add(node, view, command, args, database);
-        compound.writes |= !command.is_read();
-        compound.needs_undo |= may_not_fit(view, command, args, database, request.len());
+        compound.profile.add(node, view, command, args, database, request.len());
         compound.may_grow |= may_grow_string(command);
         Some(())
     }
 
     fn add_compound(&mut self, compound: &Compound, requests: usize) -> Unit {
-        let Compound { spread, written, writes, has_several_owners, .. } = *compound;
-        let is_strong = spread.strong.is_some();
-        let anchor = written.anchor().map(|partition| partition.slots(self.view.metadata.partitions).first);
-        let needs_round = has_several_owners || written.needs_round() || (writes && spread.needs_anchor());
-
-        // Otherwise the owner keeps the unit's writes together in a group.
-        let needs_anchor = is_strong || (needs_round && anchor.is_some());
+        let Profile { writes, strong, .. } = compound.profile;
+        let strategy = compound.profile.strategy();
 
         self.writes |= writes;
         self.local = compound.local.or(self.local);
-        let local_strong = self.spread.strong.filter(|slot| self.view.is_mine(*slot));
-        self.spread.strong = local_strong.or(spread.strong).or(self.spread.strong);
+        if let Some(slot) = strong {
+            self.add_strong(slot);
+        }
 
         self.needs.has_compound = true;
-        self.needs.is_tentative |= writes && (needs_anchor || compound.needs_undo);
-        self.needs.anchor = self.needs.anchor.or(anchor);
+        self.needs.is_tentative |= strategy.is_tentative;
+        self.needs.anchor = self.needs.anchor.or(strategy.anchor);
         self.needs.may_grow |= compound.may_grow;
         if compound.uses_hot_slot {
             self.needs.hot_slot = self.hot_slot;
         }
 
-        Unit { requests, owner: compound.owner.filter(|_| !needs_round), is_compound: true, is_strong }
+        let owner = compound.owner.filter(|_| !strategy.needs_round);
+        Unit { requests, owner, is_compound: true, is_strong: strong.is_some() }
+    }
+
+    fn add_strong(&mut self, slot: Slot) {
+        if !self.strong.is_some_and(|known| self.view.is_mine(known)) {
+            self.strong = Some(slot);
+        }
     }
 
     fn into_way(mut self) -> Way {
@@ -321,8 +316,8 @@ impl Survey<'_> {
         let local = self.local.filter(|slot| self.view.metadata.of_slot(*slot).in_sync.len() > 1);
         let eventual = self.needs.anchor.map(|anchor| local.unwrap_or(anchor));
 
-        let anchor = self.spread.strong.or(eventual).filter(|_| self.needs.is_tentative);
-        Needs { anchor, is_strong: self.spread.strong.is_some(), ..self.needs }
+        let anchor = self.strong.or(eventual).filter(|_| self.needs.is_tentative);
+        Needs { anchor, is_strong: self.strong.is_some(), ..self.needs }
     }
 }
 

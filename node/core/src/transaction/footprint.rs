@@ -2,10 +2,10 @@
 
 use super::place::samples_cluster;
 use super::try_each;
-use crate::isolation::{Spread, Writes};
 use crate::node::Node;
 use crate::route::{self, Route};
-use dcache_commands::{Gather, InternalFlags, Routing, keys_of};
+use crate::strategy::Profile;
+use dcache_commands::{Gather, InternalFlags, Routing};
 use dcache_protocol::Slot;
 use dcache_state::clients::listener_kind::ListenerKind;
 use dcache_state::locks::Lock;
@@ -15,15 +15,12 @@ use std::time::Duration;
 #[derive(Debug, Default)]
 pub(crate) struct Footprint {
     pub locks: Vec<Lock>,
-    pub spread: Spread,
-    pub writes: bool,
+    pub profile: Profile,
+    /// Whether a request writes, or is a script that may.
+    pub may_write: bool,
     /// Whether a request is a script, needs values from several nodes, or is a cluster-wide `SCAN` or `RANDOMKEY`.
     pub needs_thread: bool,
-    /// Whether a request runs on every node, as `DBSIZE` does.
-    pub covers_nodes: bool,
     flushes: bool,
-    /// Whether its writes need an anchor because they are in several partitions.
-    has_spread_writes: bool,
 }
 
 impl Footprint {
@@ -33,18 +30,16 @@ impl Footprint {
         view: &View,
         (database, is_one_slot): (u16, bool),
         watched: impl Iterator<Item = (u16, &'a [u8], u64)>,
-        requests: impl Iterator<Item = &'a [u8]> + Clone,
+        requests: impl Iterator<Item = &'a [u8]>,
     ) -> Footprint {
         let mut all = Footprint::default();
         for (database, key, _) in watched {
             all.locks.push(node.lock_on(view, database, key, true));
-            all.spread.add(node, view, database, key);
+            all.profile.watch(node, view, database, key);
         }
 
-        let is_watched = !all.locks.is_empty();
-
         // A request that cannot be parsed fails when it runs.
-        let _ = try_each(view, database, requests.clone(), |queued| {
+        let _ = try_each(view, database, requests, |queued| {
             let command = queued.command;
             let args = queued.args;
             let database = queued.database;
@@ -52,12 +47,11 @@ impl Footprint {
             let flushes =
                 command.internal_flags.has(InternalFlags::FLUSHES) && route::implied_slot(command, database).is_none();
             all.flushes |= flushes;
-            all.writes |= command.may_write();
+            all.profile.writes |= flushes;
+            all.may_write |= command.may_write();
             if command.routing != Routing::Broadcast && !flushes {
                 all.locks.extend(node.locks_of(view, command, args, database));
-                for key in keys_of(command, args) {
-                    all.spread.add(node, view, database, key);
-                }
+                all.profile.add(node, view, command, args, database, queued.bytes.len());
             }
 
             let route = || route::route(view, ListenerKind::Gateway, command, args, (database, None), Duration::ZERO);
@@ -68,31 +62,14 @@ impl Footprint {
                     all.needs_thread |= matches!(route(), Ok(Route::Together | Route::Sequential))
                 }
                 Routing::Everywhere(Gather::Sum | Gather::Ok | Gather::Concat) => {
-                    all.covers_nodes |= route::is_everywhere(view, command, database);
+                    all.profile.covers_nodes |= route::is_everywhere(view, command, database);
                 }
                 _ => all.needs_thread |= samples_cluster(view, command, database),
             }
             Ok(())
         });
 
-        if view.has_replicas() && !all.needs_thread && all.may_write_several_partitions(view) {
-            let mut writes = Writes::default();
-            writes.is_watched = is_watched;
-            let _ = try_each(view, database, requests, |queued| {
-                writes.add(node, view, queued.command, queued.args, queued.database);
-                Ok(())
-            });
-            all.has_spread_writes = writes.needs_round();
-        }
         all
-    }
-
-    fn may_write_several_partitions(&self, view: &View) -> bool {
-        let written = self.locks.iter().filter(|lock| !lock.is_shared);
-        let mut partitions = written.filter_map(|lock| Slot::new(lock.slot)).map(|slot| view.partition_of(slot));
-
-        let first = partitions.next();
-        partitions.any(|partition| Some(partition) != first)
     }
 
     /// Returns, for each key, whether this node owns it.
@@ -102,8 +79,7 @@ impl Footprint {
 
     /// Returns whether the transaction can run at once on a worker of this node, given its locks.
     pub fn is_inline(&self, view: &View) -> bool {
-        let needs_round = self.covers_nodes || self.has_spread_writes || (self.writes && self.spread.needs_anchor());
-        !self.needs_thread && !needs_round && self.ownership(view).all(|is_mine| is_mine)
+        !self.needs_thread && !self.profile.strategy().needs_round && self.ownership(view).all(|is_mine| is_mine)
     }
 
     /// Returns the locks for running inline.

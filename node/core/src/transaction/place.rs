@@ -11,8 +11,8 @@
 
 use super::{Transaction, selected_by, with_request};
 use crate::handlers::config::needs_consensus;
-use crate::isolation::LARGE_BYTES;
 use crate::route;
+use crate::strategy::LARGE_BYTES;
 use dcache_commands::{self as command, Command, Gather, InternalFlags, Routing};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;

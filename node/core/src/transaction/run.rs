@@ -10,9 +10,10 @@
 
 use super::{Footprint, NOT_A_REQUEST, number_of, selected_by, with_request};
 use crate::handlers::run::run_beyond_reply_limit;
-use crate::isolation::{LARGE_BYTES, is_refusal};
+use crate::isolation::is_refusal;
 use crate::node::{Finished, Node};
 use crate::route;
+use crate::strategy::LARGE_BYTES;
 use crate::write_scope::{Undo, WriteScope};
 use dcache_commands::{Command, Gather, InternalFlags, Routing, keys_of, written_keys};
 use dcache_protocol::PartitionId;
@@ -87,7 +88,7 @@ impl LocalTransaction<'_> {
             .replication()
             .has_strong()
             .then(footprint)
-            .is_some_and(|all| all.writes && all.spread.strong.is_some());
+            .is_some_and(|all| all.may_write && all.profile.strong.is_some());
 
         self.scope(is_strong).run(self.node, out, |out| self.run_requests(false, out, run_one))
     }

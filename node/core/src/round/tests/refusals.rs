@@ -2,6 +2,8 @@
 
 use crate::gateway::Served;
 use crate::tests::fixture::{self, Cluster, key_of};
+use crate::{Config, Node};
+use dcache_protocol::Consistency;
 use dcache_protocol::Eviction;
 use dcache_protocol::namespace::DEFAULT;
 use dcache_protocol::peer::DataHeader;
@@ -171,4 +173,30 @@ fn script_of_a_failed_gateway_is_not_retried() {
     cluster.run_until(|| job.reply.is_settled());
 
     assert_eq!(cluster.client(0, Gateway).request(&format!("EXISTS {local} {remote}")), ":0|");
+}
+
+#[test]
+fn only_idempotent_requests_run_without_undo_data() {
+    let mut metadata = fixture::metadata(NODES);
+    metadata.namespaces.get_mut(DEFAULT).expect("it always exists").consistency = Consistency::Strong;
+    let [small, large] = [0, 1].map(|node| key_of(node, NODES, 0));
+
+    let transaction = |write: &str| format!("MULTI\r\n{write} {small} 1\r\nDEL {large}\r\nEXEC");
+    let script = |write: &str| {
+        format!("EVAL \"redis.call('{write}', KEYS[1], 1) return redis.call('DEL', KEYS[2])\" 2 {small} {large}")
+    };
+
+    for request in [&transaction as &dyn Fn(&str) -> String, &script] {
+        let configs = (0..NODES).map(|number| Config { memory_bytes: 512 << 20, ..fixture::config(number) });
+        let cluster = Cluster::of(configs.map(|config| Node::new(config, Arc::new(metadata.clone()))).collect());
+        let mut client = cluster.client(0, Gateway);
+        assert_eq!(client.request(&format!("SETRANGE {large} 70000000 x")), ":70000001|");
+
+        let refusal = client.request(&request("RPUSH"));
+        assert!(refusal.contains("too much data to be undone"), "{refusal}");
+        assert_eq!(client.request(&format!("EXISTS {small}\r\nEXISTS {large}")), ":0|:1|");
+
+        assert!(client.request(&request("SADD")).ends_with(":1|"));
+        assert_eq!(client.request(&format!("EXISTS {small}\r\nEXISTS {large}")), ":1|:0|");
+    }
 }

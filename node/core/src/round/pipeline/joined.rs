@@ -2,7 +2,8 @@
 
 use super::Run;
 use super::queues::COMMIT_TIME_MAX;
-use crate::round::coordinator::{Part, Round};
+use crate::round::attempt::Attempt;
+use crate::round::coordinator::Part;
 use crate::round::plan::{Plan, owner_of};
 use crate::round::retry::{AbortCause, Retries};
 use crate::round::tasks::{Confirmation, RemoteCall, RoundContext};
@@ -15,21 +16,15 @@ use dcache_replication::commit::message::{Call, Locking, Response, Status, Timin
 use dcache_replication::commit::message::{
     append_shifted, calls_in, is_compound, take_bytes, unit_index, units_before,
 };
-use dcache_state::locks::Holder;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) struct Attempt {
-    round: Round,
-    header: DataHeader,
-    mode: (Locking, Timing),
-    /// The calls of all runs, with ascending indexes.
-    plan: Plan,
+pub(super) struct JoinedRuns {
+    /// The round for the calls of all runs, which have ascending indexes.
+    pub attempt: Attempt,
     runs: usize,
     units: usize,
     is_strong: bool,
-    /// The slots to queue for before any call runs. Empty once they are held, or if the calls take their own locks.
-    locks: Vec<Part>,
     /// Number of runs for all of whose slots the round has queued, if it takes slots first.
     queued_runs: Option<usize>,
     /// The outcome that the coordinator has asked for.
@@ -40,11 +35,11 @@ pub(super) struct Attempt {
     probe: Option<(Arc<RemoteCall>, Duration)>,
 }
 
-impl Attempt {
+impl JoinedRuns {
     /// Opens a round for runs of one class. Returns `None` if one of their nodes is silent.
     ///
     /// If a tentative round queues for its slots and `only_slot` is set, it merely tries to take the others.
-    pub fn new(cx: &RoundContext<'_>, runs: &[Run], locking: Locking, only_slot: Option<Slot>) -> Option<Attempt> {
+    pub fn new(cx: &RoundContext<'_>, runs: &[Run], locking: Locking, only_slot: Option<Slot>) -> Option<JoinedRuns> {
         let first = runs.first()?;
         let mut retries = Retries::default();
         let nodes = runs.iter().flat_map(|run| &run.parts).map(|part| part.node);
@@ -52,58 +47,47 @@ impl Attempt {
             return None;
         }
 
-        let is_tentative = first.needs.is_tentative;
-        debug_assert!(!is_tentative || locking != Locking::Prefix, "tentative calls cannot be cut");
-
-        let holder = if locking == Locking::Ordered { Holder::Round } else { Holder::Brief };
-        let mut round = Round::new(cx, holder, retries.probe_timeout(cx));
-        round.may_release_anchor = locking == Locking::Ordered;
-        match anchor_of(cx, runs, only_slot) {
-            Some(partition) => round.anchor_in(cx, partition),
-            None if is_tentative => round.log_undo(cx),
-            None => {}
+        let mut attempt = Attempt::new(cx, DataHeader::new(first.context), Plan::default(), locking, &retries);
+        attempt.round.may_release_anchor = locking == Locking::Ordered;
+        if first.needs.is_tentative {
+            attempt.make_tentative(cx, anchor_of(cx, runs, only_slot), true);
         }
 
-        let mut attempt = Attempt {
-            round,
-            header: DataHeader::new(first.context),
-            mode: (locking, if is_tentative { Timing::Tentative } else { Timing::Deferred }),
-            plan: Plan::default(),
+        let mut joined = JoinedRuns {
+            attempt,
             runs: 0,
             units: 0,
             is_strong: first.needs.is_strong,
-            locks: Vec::new(),
             queued_runs: None,
             cut: Cut::ABORT,
             confirmation: None,
             probe: None,
         };
-        attempt.extend(runs);
+        joined.extend(runs);
 
-        // A TTL that is set on one node must not run out while the round waits on the next.
-        if is_tentative && locking == Locking::Ordered {
-            attempt.plan_locks(cx, only_slot);
+        if first.needs.is_tentative && locking == Locking::Ordered {
+            joined.plan_locks(cx, only_slot);
         }
-        Some(attempt)
+        Some(joined)
     }
 
     fn plan_locks(&mut self, cx: &RoundContext<'_>, only_slot: Option<Slot>) {
         if let Some(slot) = only_slot
             && let Ok(owner) = owner_of(cx.view, slot)
         {
-            Part::work_of(&mut self.locks, owner).add_slot(slot.number());
+            Part::work_of(&mut self.attempt.locks, owner).add_slot(slot.number());
             self.queued_runs = Some(0);
             cx.node.stats().worker(cx.thread).hot_slot_rounds.add(1);
         } else {
-            self.locks = self.plan.locking_parts(cx.view);
+            self.attempt.locks = self.attempt.plan.locking_parts(cx.view);
             self.queued_runs = Some(self.runs);
         }
     }
 
     /// Adds the calls of those `runs` that follow the known ones. No call may have been sent yet.
     pub fn extend(&mut self, runs: &[Run]) {
-        self.round.has_one_instant = runs.iter().any(|run| run.needs.has_compound);
-        self.round.has_scripts |= runs.iter().any(|run| run.needs.has_script);
+        self.attempt.round.has_one_instant = runs.iter().any(|run| run.needs.has_compound);
+        self.attempt.round.has_scripts |= runs.iter().any(|run| run.needs.has_script);
 
         let added = &runs[self.runs..];
         let bytes_for = |node| {
@@ -114,7 +98,7 @@ impl Attempt {
         for run in added {
             let shift = unit_index(self.units, false) - unit_index(0, false);
             for part in &run.parts {
-                let joined = Part::with_capacity(&mut self.plan.parts, part.node, || bytes_for(part.node));
+                let joined = Part::with_capacity(&mut self.attempt.plan.parts, part.node, || bytes_for(part.node));
                 joined.split_keys += part.split_keys;
                 append_shifted(&part.work.calls, shift, &mut joined.work.calls);
             }
@@ -122,7 +106,7 @@ impl Attempt {
         }
 
         self.runs = runs.len();
-        self.round.may_commit_early = self.units == 1;
+        self.attempt.round.may_commit_early = self.units == 1;
     }
 
     /// Returns whether the round has queued for some of its slots, but not for all.
@@ -132,18 +116,18 @@ impl Attempt {
 
     /// Returns whether the round queues with its calls, and no node has granted it any keys yet.
     pub fn is_waiting_for_first_node(&self) -> bool {
-        let has_result = self.plan.parts.iter().any(|part| part.result.is_some());
-        self.round.is_open() && self.mode == (Locking::Ordered, Timing::Deferred) && !has_result
+        let has_result = self.attempt.plan.parts.iter().any(|part| part.result.is_some());
+        self.attempt.round.is_open() && self.attempt.mode == (Locking::Ordered, Timing::Deferred) && !has_result
     }
 
     /// Measures the latency to one of the round's nodes, unless commits have shown it. Returns `false` while that is in
     /// progress.
     pub fn poll_latency(&mut self, cx: &RoundContext<'_>) -> bool {
         let queues = &cx.node.rounds.queues;
-        let remote = self.plan.parts.iter().map(|part| part.node).find(|node| *node != cx.view.me);
+        let remote = self.attempt.plan.parts.iter().map(|part| part.node).find(|node| *node != cx.view.me);
         let Some(node) = remote.filter(|_| queues.commit_time().is_none()) else { return true };
 
-        let (call, sent) = self.probe.get_or_insert_with(|| (self.round.probe(cx, node), cx.now));
+        let (call, sent) = self.probe.get_or_insert_with(|| (self.attempt.round.probe(cx, node), cx.now));
         let waited = cx.since(*sent);
         match call.take() {
             Some(Ok(_)) => queues.note_commit(waited),
@@ -153,26 +137,9 @@ impl Attempt {
         true
     }
 
-    /// Queues for the slots of a tentative round. Returns whether it has got them, once, when the wait ends.
-    pub fn poll_locks(&mut self, cx: &RoundContext<'_>) -> Option<bool> {
-        if self.locks.is_empty() || !self.round.poll_prepare(cx, self.header, self.mode, &mut self.locks) {
-            return None;
-        }
-
-        self.locks.clear();
-        self.mode.0 = Locking::Try;
-
-        let has_locks = self.round.abort_cause.is_none();
-        if !has_locks {
-            self.round.finish(cx, Cut::ABORT);
-        }
-        Some(has_locks)
-    }
-
     /// Sends the calls, and asks for the outcome once every node has replied.
     pub fn poll_prepare(&mut self, cx: &RoundContext<'_>) {
-        let is_due = self.round.is_open() && self.locks.is_empty();
-        if !is_due || !self.round.poll_prepare(cx, self.header, self.mode, &mut self.plan.parts) {
+        if !self.attempt.poll_calls(cx) {
             return;
         }
 
@@ -182,25 +149,28 @@ impl Attempt {
             None => Cut::COMMIT.0,
             Some(_) => calls_in(&part.work.calls).next().map_or(0, |call| call.index),
         };
-        let cut = Cut(self.plan.parts.iter().map(reserved).min().unwrap_or(0));
+        let cut = Cut(self.attempt.plan.parts.iter().map(reserved).min().unwrap_or(0));
 
         // A command that fails on one node must not take effect on the others. The session finds out which unit it is.
-        if self.is_tentative() && self.round.abort_cause.is_none() && self.plan.parts.iter().any(has_compound_error) {
-            self.round.abort_cause = Some(AbortCause::CannotUndo);
+        if self.attempt.is_tentative()
+            && self.attempt.round.abort_cause.is_none()
+            && self.attempt.plan.parts.iter().any(has_compound_error)
+        {
+            self.attempt.round.abort_cause = Some(AbortCause::CannotUndo);
         }
 
-        if units_before(cut) > 0 && self.round.abort_cause.is_none() {
+        if units_before(cut) > 0 && self.attempt.round.abort_cause.is_none() {
             self.cut = cut;
         }
-        self.round.finish(cx, self.cut);
+        self.attempt.round.finish(cx, self.cut);
     }
 
     /// Aborts the round and returns `true` if it is still waiting for keys.
     pub fn stop_waiting(&mut self, cx: &RoundContext<'_>) -> bool {
-        let is_waiting = self.round.is_open() && self.mode.0 == Locking::Ordered;
+        let is_waiting = self.attempt.round.is_open() && self.attempt.mode.0 == Locking::Ordered;
         if is_waiting {
-            self.locks.clear();
-            self.round.finish(cx, Cut::ABORT);
+            self.attempt.locks.clear();
+            self.attempt.round.finish(cx, Cut::ABORT);
         }
         is_waiting
     }
@@ -208,27 +178,25 @@ impl Attempt {
     /// Returns the number of leading units that have or may have run, or the reason why none has. The parts then hold
     /// only the replies that are final.
     pub fn poll_result(&mut self, cx: &RoundContext<'_>) -> Option<Result<usize, AbortCause>> {
-        if self.round.is_open() {
+        if self.attempt.round.is_open() {
             return None;
         }
 
-        let ended = self.round.poll_end(cx);
-        let is_final = self.is_tentative() && self.are_replies_final();
+        let ended = self.attempt.round.poll_end(cx);
+        let is_final = self.attempt.is_tentative() && self.are_replies_final();
         match ended {
-            None if !is_final && !self.round.is_overdue(cx) => return None,
-            Some(Cut::ABORT) if self.round.doubt.is_none() => {
-                return Some(Err(self.round.abort_cause.take().unwrap_or(AbortCause::Abandoned)));
+            None if !is_final && !self.attempt.round.is_overdue(cx) => return None,
+            Some(Cut::ABORT) if self.attempt.round.doubt.is_none() => {
+                return Some(Err(self.attempt.round.abort_cause.take().unwrap_or(AbortCause::Abandoned)));
             }
             _ => {}
         }
 
         let is_confirmed = self.poll_confirmation(cx)?;
-        if !self.is_tentative() {
-            self.round.take_deferred(cx, &mut self.plan.parts);
-        }
+        self.attempt.collect_replies(cx);
 
-        let is_tentative = self.is_tentative();
-        for part in &mut self.plan.parts {
+        let is_tentative = self.attempt.is_tentative();
+        for part in &mut self.attempt.plan.parts {
             if (is_tentative && !is_final) || (part.node == cx.view.me && !is_confirmed) {
                 part.result = None;
             }
@@ -240,7 +208,7 @@ impl Attempt {
     }
 
     /// Completes and removes the runs that start among the first `attempted` units. Returns their number.
-    pub fn conclude(mut self: Box<Attempt>, cx: &RoundContext<'_>, attempted: usize, runs: &mut Vec<Run>) -> usize {
+    pub fn conclude(mut self: Box<JoinedRuns>, cx: &RoundContext<'_>, attempted: usize, runs: &mut Vec<Run>) -> usize {
         let mut started = 0;
         let mut units = 0;
         while units < attempted {
@@ -250,7 +218,7 @@ impl Attempt {
 
         match &mut runs[..started] {
             [] => {}
-            [only] => only.parts = std::mem::take(&mut self.plan.parts),
+            [only] => only.parts = std::mem::take(&mut self.attempt.plan.parts),
             several => self.distribute_replies(several),
         }
 
@@ -259,16 +227,12 @@ impl Attempt {
             let units = left.min(run.units);
             left -= units;
 
-            let unconfirmed = run.needs.has_compound.then(|| self.round.unconfirmed(cx));
+            let unconfirmed = run.needs.has_compound.then(|| self.attempt.round.unconfirmed(cx));
             run.complete(units, unconfirmed);
         }
 
-        self.round.detach(cx);
+        self.attempt.round.detach(cx);
         started
-    }
-
-    pub fn is_tentative(&self) -> bool {
-        self.mode.1 == Timing::Tentative
     }
 
     /// Returns whether the replies of tentative calls may be sent.
@@ -276,14 +240,14 @@ impl Attempt {
     /// Until a participant has ended, its changes depend on the deciders. A strong write must survive the loss of another
     /// unit's partition, and without an anchor, a failover would undo a write that `WAIT` has confirmed.
     fn are_replies_final(&self) -> bool {
-        let needs_end = self.units > 1 && (self.is_strong || self.round.anchor().is_none());
+        let needs_end = self.units > 1 && (self.is_strong || self.attempt.round.anchor().is_none());
 
-        self.round.is_committed() && (!needs_end || self.round.has_ended_everywhere)
+        self.attempt.round.is_committed() && (!needs_end || self.attempt.round.has_ended_everywhere)
     }
 
     /// Returns whether the log entries on which the local replies depend were committed, once that is known.
     fn poll_confirmation(&mut self, cx: &RoundContext<'_>) -> Option<bool> {
-        let waits = &mut self.round.local.commit_waits;
+        let waits = &mut self.attempt.round.local.commit_waits;
         if self.confirmation.is_none() && !waits.is_empty() {
             self.confirmation = Some(Confirmation::new(cx, std::mem::take(waits)));
         }
@@ -293,7 +257,7 @@ impl Attempt {
 
     /// Copies each node's replies to the parts of the runs whose calls they answer.
     fn distribute_replies(&self, runs: &mut [Run]) {
-        for joined in &self.plan.parts {
+        for joined in &self.attempt.plan.parts {
             let mut unread = joined.replies();
 
             for part in runs.iter_mut().flat_map(|run| &mut run.parts).filter(|part| part.node == joined.node) {
