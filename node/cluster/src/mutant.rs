@@ -16,6 +16,8 @@ pub enum Rule {
     SwitchoversDrain,
     /// An unlocked read of several nodes is repeated if a round may have committed during it.
     ReadsCheckStamps,
+    /// Every strong write stamps its slot, so that a pipeline's reads of several nodes keep their order.
+    StrongWritesAreStamped,
     /// A lease takes effect only after the node has applied the metadata epoch that it was granted for.
     LeaseCountsUponItsState,
     /// A new leader waits for the leases of earlier leaders to expire.

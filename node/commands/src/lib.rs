@@ -484,6 +484,12 @@ impl Command {
         self.internal_flags.has(InternalFlags::OF_DATABASE) && self.is_read()
     }
 
+    /// Returns `true` if the command lists or flushes keys, which may be in any slot.
+    #[inline]
+    pub fn uses_all_slots(&self) -> bool {
+        self.lists_keys() || self.internal_flags.has(InternalFlags::FLUSHES)
+    }
+
     /// Returns `true` if the request merely sets, expires or deletes whole values.
     pub fn replaces_values(&self, args: Args<'_>) -> bool {
         let removes = matches!(self.name, "del" | "unlink" | "expire" | "pexpire" | "expireat" | "pexpireat");

@@ -60,7 +60,12 @@ pub async fn commit(
 pub(crate) async fn run(host: &impl Host) {
     let due = Arc::new([Notify::new(), Notify::new()]);
     let notified = due.clone();
-    host.shared().core.replication().on_proposal(Arc::new(move || notified.iter().for_each(Notify::notify_one)));
+    let notify = move || {
+        for due in notified.iter() {
+            due.notify_one();
+        }
+    };
+    host.shared().core.replication().on_proposal(Arc::new(notify));
 
     let [changes_due, report_due] = &*due;
     tokio::join!(biased; propose_changes(host, changes_due), report_splits(host, report_due), extend_invalidation_clock(host));

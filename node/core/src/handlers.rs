@@ -54,6 +54,8 @@ pub struct CommandContext<'a> {
     pub now_ms: u64,
     /// Whether the command is read-only.
     pub only_reads: bool,
+    /// The thread that runs the command, unless it is part of a transaction, script or round, which holds its locks.
+    pub lone_thread: Option<usize>,
     /// The request's arguments, starting with the command name.
     pub args: Args<'a>,
     /// The request's first key, with its database, slot and hash.

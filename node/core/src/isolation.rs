@@ -2,13 +2,13 @@
 //!
 //! | request | admission |
 //! |---|---|
-//! | one key; `MGET`, `EXISTS` and `TOUCH` in eventual namespaces; a flush | announced; queued only after a conflict |
+//! | one key; `MGET`, `EXISTS` and `TOUCH` in eventual namespaces; a listing; a flush | announced; queued only after a conflict |
 //! | any other command with several keys; a transaction; a flush that the write log records | claims its keys |
 //! | the same, if a failover could split it ([`crate::strategy`]) | runs as a round |
 
 use crate::node::Node;
 use crate::route;
-use dcache_commands::{Command, InternalFlags, Routing, key_indexes, keys_of};
+use dcache_commands::{Command, Gather, InternalFlags, Routing, key_indexes, keys_of};
 use dcache_protocol::SLOTS;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::{DATABASES, Relocated};
@@ -90,11 +90,12 @@ impl Node {
     ) -> impl Iterator<Item = Lock> + 'a {
         let slots = match route::implied_slot(command, database) {
             Some(slot) => slot.number()..slot.number() + 1,
-            None if command.internal_flags.has(InternalFlags::FLUSHES) => 0..SLOTS,
+            None if command.uses_all_slots() => 0..SLOTS,
             None => 0..0,
         };
+        let slots = slots.map(|slot| Lock { is_shared: command.lists_keys(), ..Lock::on_slot(slot) });
         let keys = keys_of(command, args).map(move |key| self.lock_on(view, database, key, command.is_read()));
-        slots.map(Lock::on_slot).chain(keys)
+        slots.chain(keys)
     }
 
     /// Announces a command. Returns `None` if another request holds one of its keys.
@@ -141,6 +142,9 @@ impl Node {
         database: u16,
     ) -> Admission<'_> {
         let is_atomic = match command.routing {
+            Routing::Everywhere(Gather::Cursor) if route::implied_slot(command, database).is_none() => {
+                return self.admit_scan(thread, args);
+            }
             Routing::Split(_) if command.is_read() => self.strong_slot(view, command, args, database).is_some(),
             gateway => matches!(gateway, Routing::Split(_) | Routing::SameSlot | Routing::Sequential),
         };
@@ -159,6 +163,17 @@ impl Node {
         let mut locks = Vec::with_capacity(args.len());
         locks.extend(self.locks_of(view, command, args, database));
         self.admit_with(thread, &locks)
+    }
+
+    /// Admits a `SCAN` to the slot of its cursor. It checks the later ones itself.
+    fn admit_scan(&self, thread: usize, args: Args<'_>) -> Admission<'_> {
+        let slot = route::scanned_slot(args);
+        let lock = slot.map(|slot| Lock { is_shared: true, ..Lock::on_slot(slot.number()) });
+
+        match self.locks.enter(thread, None, lock.into_iter()) {
+            Some(key_guard) => Admission::Now(key_guard),
+            None => self.admit_with(thread, lock.as_slice()),
+        }
     }
 
     /// Admits a request that needs `locks`.

@@ -248,7 +248,7 @@ impl Job {
             return Job::of_transaction(request, &footprint, now);
         }
 
-        if matches!(command.routing, Routing::Split(_)) {
+        if matches!(command.routing, Routing::Split(_) | Routing::Everywhere(_)) {
             return Arc::new(Job::new(Kind::Atomic, request, now));
         }
 

@@ -293,7 +293,8 @@ impl Node {
         configure_tags(self.engine(), Some(&before), &next);
         policies::note_takeovers(self.engine(), &before, &next, self.time.entry_ms(now));
         self.upkeep.about_to_publish(self, &before, &next);
-        self.rounds.about_to_publish(&before, &next, now);
+        // Writes under the previous view may have left no stamp, or have left it on another node.
+        self.replication().stamps.set_all(now);
         self.blocking.about_to_publish(self.unix_ms());
         self.replicator().configure_replication(&next);
         self.clients.set_tag(next.client_tag());

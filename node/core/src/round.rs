@@ -37,7 +37,6 @@ pub use tasks::RemoteCall;
 
 use crate::node::Node;
 use dcache_replication::commit::Lanes;
-use dcache_state::view::View;
 use parking_lot::Mutex;
 use std::time::Duration;
 
@@ -59,7 +58,6 @@ pub(crate) struct Rounds {
     recovery: Mutex<recovery::Recovery>,
     pings: inquiry::Pings,
     relays: relay::Relays,
-    stamps: calls::Stamps,
     queues: pipeline::Queues,
     hot_slot: pipeline::HotSlot,
     /// One reference for each read that holds large partial replies, and this one.
@@ -83,18 +81,9 @@ impl Rounds {
             recovery: Mutex::default(),
             pings: inquiry::Pings::default(),
             relays: relay::Relays::default(),
-            stamps: calls::Stamps::default(),
             queues: pipeline::Queues::new(workers.max(1)),
             hot_slot: pipeline::HotSlot::default(),
             large_reads: Default::default(),
-        }
-    }
-
-    /// Stamps this node's slots when it gains a partition. A read may have seen that partition on its former primary,
-    /// and must not combine it with a later transaction here, which is now local and leaves no stamp.
-    pub fn about_to_publish(&self, before: &View, next: &View, now: Duration) {
-        if next.slots_where(before, |slot| next.is_mine(slot) && !before.is_mine(slot)).next().is_some() {
-            self.stamps.set_all(now);
         }
     }
 }

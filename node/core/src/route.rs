@@ -18,6 +18,8 @@
 //! Forwarding is implemented in [`crate::gateway`].
 
 use dcache_commands::{Command, Flags, Gather, InternalFlags, Merge, Routing, keys_of, sort};
+use dcache_keyspace::key::parse_cursor;
+use dcache_keyspace::scan::Cursor;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::resp::parse::Args;
@@ -78,15 +80,20 @@ pub fn is_everywhere(view: &View, command: &Command, database: u16) -> bool {
     is_everywhere && implied_slot(command, database).is_none()
 }
 
-/// Returns the slots that a request touches. A flush touches all slots.
+/// Returns the slots that a request touches. A flush or a listing touches all slots.
 pub fn slots_of(view: &View, command: &'static Command, args: Args<'_>, database: u16) -> Vec<u16> {
     if let Some(slot) = implied_slot(command, database) {
         return vec![slot.number()];
     }
-    if command.routing == Routing::Everywhere(Gather::Ok) && command.is_write() {
+    if command.uses_all_slots() {
         return (0..SLOTS).collect();
     }
     keys_of(command, args).map(|key| view.slot_in(database, key).number()).collect()
+}
+
+/// Returns the slot at which a `SCAN` starts, or `None` if its cursor is invalid or at the end.
+pub(crate) fn scanned_slot(args: Args<'_>) -> Option<Slot> {
+    Slot::new(Cursor::decode(parse_cursor(args.get(1)?)?).slot)
 }
 
 /// Returns `true` if this node owns every key of the request, so that it may run the request for a peer.

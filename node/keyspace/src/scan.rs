@@ -76,8 +76,10 @@ impl Cursor {
 
 /// Implements `SCAN` from `cursor` for this node's slots below `end_slot`, and returns the cursor of the reply.
 ///
-/// That cursor skips the slots in which this node has no keys, even beyond `end_slot`.
-pub fn scan(context: &mut Context<'_>, cursor: Cursor, end_slot: u16) -> Result<Cursor, WireError> {
+/// That cursor skips the slots in which this node has no keys, even beyond `end_slot`. Neither the scan nor its cursor
+/// passes `limit`.
+pub fn scan(context: &mut Context<'_>, cursor: Cursor, end_slot: u16, limit: u16) -> Result<Cursor, WireError> {
+    let end_slot = end_slot.min(limit);
     let options = Options::parse(context)?;
     let keyspace = context.keyspace;
     let position = cursor.position.resume_in(context.order_id(cursor.slot));
@@ -92,7 +94,7 @@ pub fn scan(context: &mut Context<'_>, cursor: Cursor, end_slot: u16) -> Result<
     let (slot, offset) = if stop == 0 { (end_slot, 0) } else { Engine::split_cursor(stop) };
     let next = if offset == 0 {
         let filled = keyspace.engine.first_filled_slot(&|slot| context.is_mine(slot), context.database, slot);
-        Cursor::at(filled.unwrap_or(SLOTS))
+        Cursor::at(filled.unwrap_or(SLOTS).min(limit))
     } else if slot == cursor.slot {
         Cursor { slot, position: position.advance_to(offset) }
     } else {

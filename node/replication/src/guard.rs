@@ -134,6 +134,11 @@ impl GuardedRequest<'_> {
             return self.begin_key(key, place, begun);
         }
 
+        let mut partitions = (0..self.view.metadata.partitions).map(PartitionId);
+        if self.command.lists_keys() && partitions.any(|partition| self.replication.has_inherited(partition)) {
+            return Err(WireError::NotServing);
+        }
+
         for (index, key) in command::keys_of(self.command, self.args).enumerate() {
             let known = self.place.filter(|place| index == 0 && place.database == self.database);
             let place = known.unwrap_or_else(|| KeyPlace::new(self.engine, self.view.pins(), self.database, key));

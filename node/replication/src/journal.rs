@@ -203,6 +203,9 @@ impl Replication {
         let Some(position) = self.append(number, partition, is_strong.then_some(key), None, logging, effect) else {
             return false;
         };
+        if is_strong && !is_broken(Rule::StrongWritesAreStamped) {
+            self.stamps.set(&[slot], (self.clock.monotonic)());
+        }
         if is_strong && cause != Some(Cause::Evicted) {
             RECORDED.with_borrow_mut(|recorded| recorded.push((number, position)));
         }

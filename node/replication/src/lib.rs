@@ -64,6 +64,7 @@ pub mod saving;
 mod split;
 mod staging;
 mod stale;
+mod stamps;
 mod stats;
 mod steps;
 mod tables;
@@ -109,6 +110,7 @@ use parking_lot::Mutex;
 use partition::{Partition, PartitionState};
 use persistence_hook::PersistenceHookSlot;
 use queue::Queues;
+use stamps::WriteStamps;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -216,6 +218,8 @@ pub struct Replication {
     pub disk_writes: DiskWrites,
     /// The deadlines of the entries that have expired most recently.
     pub expiries: Expiries,
+    /// The time of the last write to each slot.
+    pub stamps: WriteStamps,
     /// The partitions that have accepted no write since they were loaded from a complete file.
     pub clean: CleanSlots,
     /// The changes that are on their way to the write log on disk.
@@ -348,6 +352,7 @@ impl Replication {
             persistence_hook: PersistenceHookSlot::default(),
             disk_writes: DiskWrites::default(),
             expiries: Expiries::default(),
+            stamps: WriteStamps::default(),
             clean: CleanSlots::default(),
             write_log: WriteLog::default(),
             frozen_keys: dump::FrozenKeys::default(),

@@ -240,6 +240,11 @@ impl Replication {
         self.accepts_changes(number) && !self.is_blocked(number)
     }
 
+    /// Returns whether a partition still holds the changes of rounds that were open when this node became its primary.
+    pub(super) fn has_inherited(&self, number: PartitionId) -> bool {
+        self.of(number).is_some_and(|partition| partition.has_inherited.load(Acquire))
+    }
+
     /// Returns whether a partition admits no rounds, because it has inherited rounds or is not on disk yet.
     #[inline]
     pub(super) fn is_blocked(&self, number: PartitionId) -> bool {

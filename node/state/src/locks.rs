@@ -19,6 +19,7 @@ mod tests;
 mod thin_set;
 
 use counts::{Counts, Thin};
+use dcache_protocol::SLOTS;
 use dcache_protocol::error::WireError;
 use parking_lot::{Mutex, MutexGuard};
 use std::ops::RangeInclusive;
@@ -237,6 +238,17 @@ impl Locks {
         self.counts.may_be_used() && self.counts.is_used(slot)
     }
 
+    /// Returns the first slot from `start` on that may hold changes which can still be undone. Until the calling thread
+    /// withdraws its announcement, no earlier slot gets any.
+    pub fn first_tentative(&self, start: u16) -> Option<u16> {
+        if !self.counts.may_be_used() {
+            return None;
+        }
+
+        let is_tentative = |slot: &u16| self.counts.thin_in(*slot).is_some() || self.table.lock().is_tentative(*slot);
+        (start..SLOTS).filter(|slot| self.counts.is_used(*slot)).find(is_tentative)
+    }
+
     /// Returns an upper bound on the age of the frozen clocks of the requests that hold locks in `slot`.
     pub fn clock_lag(&self, slot: u16, now: Duration) -> Duration {
         match self.counts.thin_in(slot) {
@@ -299,7 +311,7 @@ impl Locks {
     pub fn claim(&self, thread: usize, holder: Holder) -> Claim {
         let handle = Arc::clone(&self.handles[thread.min(self.handles.len() - 1)]);
         let passes_turns = self.announcement(thread).passes_turns.load(Relaxed) != 0 && holder != Holder::Turn;
-        Claim { handle, id: 0, thin: None, holder, passes_turns }
+        Claim { handle, id: 0, thin: None, holder, passes_turns, defers_writes: false }
     }
 
     /// Lets the commands and new claims of `thread` pass the claims of [`Holder::Turn`], and those that wait behind them.
@@ -412,6 +424,7 @@ pub struct Claim {
     thin: Option<Thin>,
     holder: Holder,
     passes_turns: bool,
+    defers_writes: bool,
 }
 
 impl std::fmt::Debug for Claim {
@@ -439,6 +452,11 @@ impl Claim {
         self.thin.is_some()
     }
 
+    /// Promises that the request writes only after it has committed. Call it before asking for locks.
+    pub fn defer_writes(&mut self) {
+        self.defers_writes = true;
+    }
+
     /// Asks for more locks. Before their keys are used, call [`Locks::await_announced`].
     pub fn acquire(&mut self, wanted: &[Lock], on_conflict: OnConflict) -> Grant {
         let merged = (wanted.len() > 2 * KEYS_PER_SLOT).then(|| merged(wanted));
@@ -449,9 +467,7 @@ impl Claim {
             }
 
             table.register(&mut self.id, self.holder);
-            if self.passes_turns {
-                table.pass_turns(self.id);
-            }
+            table.describe(self.id, self.passes_turns, self.defers_writes);
             table.acquire(self.id, merged.as_deref().unwrap_or(wanted), on_conflict)
         })
     }
@@ -462,6 +478,7 @@ impl Claim {
 
         let mut table = self.handle.table.lock();
         table.register(&mut self.id, self.holder);
+        table.describe(self.id, self.passes_turns, self.defers_writes);
         if table.is_closed_to(self.id) {
             return 0;
         }

@@ -1,20 +1,33 @@
-//! Requests that every node runs on its own keys, such as `DBSIZE`, `KEYS` and `FLUSHALL`. `SCAN` is in `scan.rs`.
+//! Requests that every node runs separately, such as `SCRIPT FLUSH`. `SCAN` is in `scan.rs`.
 //!
-//! The replies cover each slot exactly once only if the nodes agree on slot ownership. During a move, a node may not
+//! Other listings and flushes are atomic requests. While a node is down, `RANDOMKEY` and flushes run here instead, on the
+//! remaining nodes.
+//!
+//! The replies to a flush cover each slot exactly once only if the nodes agree on slot ownership. During a move, a node may not
 //! know yet that it has gained slots. The gateway therefore sends the epoch that it planned with. A node on an earlier
 //! epoch, or one whose slots have changed since, runs nothing, and the request is retried on all nodes.
 
 use super::coroutine::{Coroutine, Peers, Response, Traits};
 use super::{ForwardError, Origin, PendingReply, RETRY_INTERVAL, explain, merge, own_request, scan};
 use crate::node::Node;
-use dcache_commands::Gather;
+use crate::round::plan::all_owners;
+use dcache_commands::{Command, Gather};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::value::encode_request;
 use dcache_state::view::View;
 
-/// Starts a request that every node runs on its own keys. Returns `None` if the reply is already in `out`.
+/// Returns whether a command for all nodes runs as an atomic request.
+pub(crate) fn is_atomic(view: &View, command: &Command, gather: Gather) -> bool {
+    match gather {
+        Gather::Sum | Gather::Concat => true,
+        Gather::Cursor => false,
+        _ => command.uses_all_slots() && all_owners(view).is_ok(),
+    }
+}
+
+/// Starts a request that every node runs separately. Returns `None` if the reply is already in `out`.
 pub(crate) fn everywhere(
     node: &Node,
     origin: Origin,
@@ -65,12 +78,12 @@ pub(super) fn may_retry(peers: &Peers, error: ForwardError, is_of_slots: bool) -
 }
 
 async fn run_on_all(peers: &Peers, gather: Gather, args: Args<'_>) -> Result<Vec<u8>, WireError> {
-    let is_of_slots = is_of_slots(&peers.origin(), gather);
+    let is_of_slots = peers.origin().command.is_write();
     let mut is_retry = false;
 
     loop {
         let view = peers.view();
-        let unreached = check_owners(&view, &peers.origin(), gather)?;
+        let unreached = why_incomplete(&view, peers.origin().command, gather);
         let responses = ask_all(peers, &view, args, is_of_slots, is_retry).await?;
 
         match responses.iter().find_map(|(node, response)| Some((*node, *response.as_ref().err()?))) {
@@ -151,26 +164,15 @@ fn combine(
     Ok(out)
 }
 
-/// Returns the reason why some keys will not be covered, if any. Fails if the request would be useless without them.
-fn check_owners(view: &View, origin: &Origin, gather: Gather) -> Result<Option<String>, WireError> {
-    let is_of_slots = is_of_slots(origin, gather);
+/// Returns the reason why some keys will not be covered, if any.
+fn why_incomplete(view: &View, command: &Command, gather: Gather) -> Option<String> {
     let owners = view.owners_by_tag();
-    let lacking = owners.iter().find(|owner| !view.is_reachable(owner) || (is_of_slots && owner.is_waited_for));
-    let Some(why) = lacking.map(|owner| view.why_unavailable(owner)) else { return Ok(None) };
+    let lacking =
+        owners.iter().find(|owner| !view.is_reachable(owner) || (command.is_write() && owner.is_waited_for))?;
+    let why = view.why_unavailable(lacking);
 
-    let unavailable = format!("{why}: its keys are unavailable");
     match gather {
-        Gather::Sum | Gather::Concat => Err(WireError::ClusterDown { reason: unavailable }),
-        Gather::Any => Ok(origin.command.lists_keys().then_some(unavailable)),
-        _ => Ok(Some(format!("{why}: its keys were skipped, but the command ran on all other nodes"))),
-    }
-}
-
-/// Returns whether the replies must cover every slot exactly once.
-fn is_of_slots(origin: &Origin, gather: Gather) -> bool {
-    match gather {
-        Gather::Sum | Gather::Concat => true,
-        Gather::Ok => origin.command.is_write(),
-        Gather::Cursor | Gather::Any | Gather::Most | Gather::AnyOk => false,
+        Gather::Any => command.lists_keys().then(|| format!("Hash slot not served: {why}")),
+        _ => Some(format!("{why}: its keys were skipped, but the command ran on all other nodes")),
     }
 }

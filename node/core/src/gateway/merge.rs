@@ -122,7 +122,7 @@ pub(crate) fn gathered(
             }
             Ok(())
         }
-        // A round runs `SCAN` only if one node owns every slot.
+        // Each step of a `SCAN` has one node.
         Gather::Cursor if replies.len() == 1 => {
             out.extend_from_slice(&replies[0]);
             Ok(())

@@ -10,7 +10,8 @@
 use super::coroutine::Peers;
 use super::everywhere::may_retry;
 use super::merge::{malformed, read_length};
-use super::{ForwardError, RETRY_INTERVAL, explain};
+use super::{RETRY_INTERVAL, explain};
+use crate::round::compose::encoded;
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::scan::{COUNT_DEFAULT, COUNT_MAX, Cursor};
 use dcache_protocol::error::WireError;
@@ -52,6 +53,36 @@ impl Step {
     fn cursor_after(self) -> u64 {
         Cursor::at(self.end_slot).encode()
     }
+
+    /// Calls `encode` with the client's arguments and the step's cursor.
+    fn with_request<T>(self, args: Args<'_>, encode: impl FnOnce(&[&[u8]]) -> T) -> T {
+        let start = self.start.to_string();
+        let mut argv: Vec<&[u8]> = args.iter().collect();
+
+        argv[1] = start.as_bytes();
+        encode(&argv)
+    }
+}
+
+/// Collects one page for a request that holds every slot. `run` sends a step to its node, and returns the reply.
+pub(crate) fn scan_held(
+    view: &View,
+    args: Args<'_>,
+    version: Version,
+    mut run: impl FnMut(Vec<u8>) -> Result<Vec<u8>, WireError>,
+) -> Result<Vec<u8>, WireError> {
+    let mut page = Page::new(view, args)?;
+
+    while let Some(step) = page.next_run(view) {
+        let reply = run(step.with_request(args, encoded))?;
+        if reply.starts_with(b"-") {
+            return Ok(reply);
+        }
+        if page.add(step, &reply)? {
+            return Ok(page.encode(page.cursor, version));
+        }
+    }
+    Ok(page.encode(0, version))
 }
 
 /// Collects one page.
@@ -73,15 +104,8 @@ pub(super) async fn scan(peers: &Peers, args: Args<'_>) -> Result<Vec<u8>, WireE
             };
         }
 
-        let start = step.start.to_string();
-        let mut argv: Vec<&[u8]> = args.iter().collect();
-        argv[1] = start.as_bytes();
-        let response = match step.owner == view.me {
-            true => origin.run_here(&peers.node, &view, &argv, &mut Vec::new()).or(Err(ForwardError::NotOwner)),
-            false => peers.ask(vec![origin.slot_sub_request(&view, step.owner, &argv)]).await.remove(0),
-        };
-
-        match response {
+        let sub_request = step.with_request(args, |argv| origin.slot_sub_request(&view, step.owner, argv));
+        match peers.ask_owners(vec![sub_request]).await.remove(0) {
             Ok(error) if error.starts_with(b"-") => return Ok(error),
             Ok(reply) if page.add(step, &reply)? => return Ok(page.encode(page.cursor, version)),
             Ok(_) => {}

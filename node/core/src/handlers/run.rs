@@ -325,6 +325,7 @@ impl<'a> Invocation<'a> {
             database: self.database,
             now_ms: self.site.now_ms,
             only_reads: self.command.is_read(),
+            lone_thread: (self.mode == RunMode::Standalone).then_some(self.site.worker),
             args: self.args,
             first_key: self.place.as_ref().and_then(|place| Some((self.command.first_key(self.args)?, place))),
             reply,

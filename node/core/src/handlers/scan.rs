@@ -22,7 +22,15 @@ pub(super) fn scan(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let skips_other_nodes = is_pinned || context.listener_kind == ListenerKind::Cluster;
     let run = Slot::new(cursor.slot).filter(|_| !skips_other_nodes).and_then(|slot| view.run_at(slot));
     let end_slot = run.map_or(SLOTS, |(_, end_slot)| end_slot);
-    let next = keyspace_scan::scan(&mut context.keys(), cursor, end_slot)?;
+
+    // The call was admitted to its first slot. It stops before changes that may be undone, and the next call waits there.
+    let locks = &context.node.locks;
+    let lone_thread = context.lone_thread.filter(|_| !is_pinned);
+    let announced = lone_thread.and_then(|thread| locks.enter(thread, None, std::iter::empty()));
+    let limit = announced.as_ref().and_then(|_| locks.first_tentative(cursor.slot + 1)).unwrap_or(SLOTS);
+
+    let next = keyspace_scan::scan(&mut context.keys(), cursor, end_slot, limit)?;
+    drop(announced);
 
     if is_pinned {
         let slot = slot_in(context.database, b"");

@@ -1,11 +1,11 @@
-//! Atomic requests whose calls are all known in advance: `MSET`, `DEL`, `MGET`, and `EXEC` without scripts.
+//! Atomic requests whose calls are all known in advance: `MSET`, `DEL`, `MGET`, `KEYS`, flushes, and `EXEC` without scripts.
 //!
 //! The first attempt takes its locks on all nodes at once and never waits. After a conflict, the next one visits the
 //! nodes in order and queues for its locks on each, so it meets no further conflict. A transaction runs no call until
 //! it has all of them, or a TTL that it sets on one node could end while it waits on the next.
 //!
-//! A read in eventual namespaces first runs without locks. Its result stands unless a round has committed a write to
-//! one of its slots while it ran.
+//! A listing, or a read in eventual namespaces, first runs without locks. Its result stands unless one of its slots was
+//! stamped while it ran.
 
 use super::attempt::Attempt;
 use super::coordinator::{Part, may_be_torn, poll_batches};
@@ -18,6 +18,7 @@ use crate::transaction::{self, with_args};
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_commands::{self as command, Command, Routing};
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::ONE_SERVER;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::{DataHeader, PeerCommand};
 use dcache_protocol::resp::parse::Args;
@@ -82,8 +83,10 @@ impl AtomicRequest {
         let mut is_idempotent = true;
 
         let planned = with_args(&request.bytes, |args| {
-            self.is_transaction = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
-            let (watched, queued) = self.is_transaction.then(|| transaction::parts_of(database, args)).unzip();
+            let is_transaction = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
+            self.is_transaction = is_transaction;
+
+            let (watched, queued) = is_transaction.then(|| transaction::parts_of(database, args)).unzip();
 
             for (database, key, fingerprint) in watched.into_iter().flatten() {
                 profile.watch(node, view, database, key);
@@ -92,7 +95,7 @@ impl AtomicRequest {
 
             let mut add = |database, command: &'static Command, args: Args<'_>, bytes: &[u8]| {
                 // This node has lost slots since the transaction was routed, so it now needs a script thread.
-                if transaction::samples_cluster(view, command, database) {
+                if is_transaction && transaction::samples_cluster(view, command, database) {
                     return Err(WireError::NotServing);
                 }
 
@@ -150,7 +153,7 @@ impl AtomicRequest {
             check_still_awaited(cx, &self.job)?;
         } else if lacks_buffer_space(cx) {
             return Ok(Stage::Waiting);
-        } else if self.may_read_unlocked && !self.is_transaction && profile.strong.is_none() {
+        } else if self.may_read_unlocked && !self.is_transaction && needs_no_locks(cx, &profile) {
             return Ok(Stage::Unlocked(plan, cx.now));
         }
 
@@ -166,7 +169,8 @@ impl AtomicRequest {
         if strategy.is_tentative && self.may_undo {
             attempt.make_tentative(cx, strategy.anchor.map(|slot| cx.view.partition_of(slot)), profile.writes);
 
-            if self.is_transaction && locking == Locking::Ordered && attempt.plan.parts.len() > 1 {
+            let needs_one_instant = self.is_transaction || profile.covers_nodes;
+            if needs_one_instant && locking == Locking::Ordered && attempt.plan.parts.len() > 1 {
                 attempt.locks = attempt.plan.locking_parts(cx.view);
             }
         }
@@ -229,6 +233,11 @@ impl Task for AtomicRequest {
         self.job.complete(result.map_or_else(JobState::Refused, JobState::Finished));
         true
     }
+}
+
+/// Returns whether a read may be tried without locks.
+fn needs_no_locks(cx: &RoundContext<'_>, profile: &Profile) -> bool {
+    profile.strong.is_none() && (!profile.covers_nodes || cx.view.metadata.level >= ONE_SERVER)
 }
 
 /// Returns the reply of a round or the reason why it has none, once that is known.

@@ -12,15 +12,13 @@ use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::{Args, ArgsLocation, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::Reply;
-use dcache_protocol::{PartitionId, SLOTS, Slot};
+use dcache_protocol::{PartitionId, Slot};
 use dcache_replication::commit::Cut;
 use dcache_replication::commit::message::{Status, calls_in, is_compound};
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::locks::Lock;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Size of the replies after which a node accepts no further calls of a pipeline.
@@ -44,6 +42,8 @@ pub(super) struct ParsedCall {
     pub database: u16,
     pub command: &'static Command,
     pub place: Option<KeyPlace>,
+    /// Whether a replica had no memory for the call when it was deferred.
+    pub is_refused: bool,
     /// The request's offset and length in [`Calls::bytes`].
     at: usize,
     pub length: usize,
@@ -94,6 +94,7 @@ impl Calls {
                 database: call.database,
                 command,
                 place,
+                is_refused: false,
                 at,
                 length,
                 kept,
@@ -200,7 +201,21 @@ impl Calls {
 
     /// Returns whether the calls belong to a pipeline, and none of them to a compound unit.
     pub fn are_independent(&self) -> bool {
-        !self.list.is_empty() && self.list.iter().all(|call| call.index != 0 && !is_compound(call.index))
+        !self.list.is_empty() && self.list.iter().all(ParsedCall::is_independent)
+    }
+
+    /// Marks the independent calls for which a replica has no memory. Each fails alone at the commit.
+    pub fn refuse_for_replicas(&mut self, cx: &RoundContext<'_>) {
+        let replication = cx.node.replication();
+        if !replication.has_full_replicas() {
+            return;
+        }
+
+        for call in self.list.iter_mut().filter(|call| call.is_independent()) {
+            let args = self.parser.args_of(call.kept, &self.bytes[call.at..]);
+            call.is_refused =
+                replication.check_replica_memory(cx.node.engine(), cx.view, call.command, args, call.database).is_err();
+        }
     }
 
     /// Returns the number of leading calls that can run together: their replies are expected to fit in one response,
@@ -300,6 +315,12 @@ fn returned_bytes(cx: &RoundContext<'_>, call: &ParsedCall, slot: Slot, key: &[u
 }
 
 impl ParsedCall {
+    /// Returns whether the call is a whole unit of a pipeline.
+    #[inline]
+    pub fn is_independent(&self) -> bool {
+        self.index != 0 && !is_compound(self.index)
+    }
+
     #[inline]
     pub fn is_script(&self) -> bool {
         self.command.routing == Routing::Script
@@ -359,12 +380,13 @@ pub(super) fn run_batch(
     out: &mut ReplyBuffer,
 ) -> (Status, u64) {
     let calls = Calls::parse(cx, encoded).filter(|calls| !calls.has_scripts);
-    let state = state_of(cx, header);
+    let state = state_of(cx, header).filter(|_| !cx.view.has_changed_since(header.epoch));
     let Some((calls, mut state)) = calls.zip(state) else { return (Status::NotServing, 0) };
 
     let node = cx.node;
     let limit = out.len() + REPLY_BYTES_MAX;
     let now_ms = cx.node.time.entry_ms(cx.now);
+    let has_strong = node.replication().has_strong();
     let mut count = 0;
     let mut newest = None;
     for call in calls.prefetched(cx).take_while(|call| calls.is_mine(cx, call)) {
@@ -378,22 +400,24 @@ pub(super) fn run_batch(
 
         let Some(_key_guard) = node.locks.enter(cx.thread, only_slot, locks) else { break };
 
+        let start = out.checkpoint();
+        let waits = out.commit_waits.len();
         let has_replied = put_reply(&mut state, out, |state, out| {
             calls.invocation(cx.call_site(now_ms), call, RunMode::Standalone).run(state, out)
         });
-        if !has_replied {
+
+        // A batch waits for no replica, so it cannot return a value that is not committed yet.
+        if !has_replied || (command.is_read() && out.commit_waits.len() > waits) {
+            out.rollback(start);
+            if !has_replied && count == 0 {
+                return (Status::NotServing, 0);
+            }
             break;
         }
         node.wake_blocked(cx.view, cx.thread, &mut state.ready);
 
-        if only_slot.is_none() {
-            // The successor of a parked primary may be committing rounds right now.
-            let stamp = |slot| match node.replication().accepts_changes(cx.view.partition_of(slot)) {
-                true => node.rounds.stamps.get(slot),
-                false => Some(cx.now),
-            };
-            newest = newest
-                .max(command::keys_of(command, args).filter_map(|key| stamp(cx.view.slot_in(database, key))).max());
+        if only_slot.is_none() || has_strong {
+            newest = newest.max(last_write(cx, &calls, call));
         }
 
         count += 1;
@@ -407,28 +431,29 @@ pub(super) fn run_batch(
     (Status::Ran(age.unwrap_or(u32::MAX)), count)
 }
 
-/// The time at which a round of several nodes last committed a write to each slot, in microseconds.
-#[derive(Default)]
-pub(super) struct Stamps {
-    slots: OnceLock<Box<[AtomicU64]>>,
-    /// A lower bound for every slot.
-    all: AtomicU64,
-}
+/// Returns the time of the last write that a call may have seen, or now if such writes leave no stamp.
+fn last_write(cx: &RoundContext<'_>, calls: &Calls, call: &ParsedCall) -> Option<Duration> {
+    let RoundContext { node, view, now, .. } = *cx;
+    let replication = node.replication();
 
-impl Stamps {
-    pub fn set(&self, slots: &[u16], now: Duration) {
-        for slot in slots {
-            let stamps = self.slots.get_or_init(|| (0..SLOTS).map(|_| AtomicU64::new(0)).collect());
-            stamps[usize::from(*slot)].fetch_max(now.as_micros() as u64 + 1, Relaxed);
-        }
+    // The successor of a parked primary may be committing writes right now.
+    let is_stamped = |partition, is_strong: &dyn Fn() -> bool| {
+        replication.is_open(partition) && (view.is_replicated(partition) || !is_strong())
+    };
+
+    if call.command.lists_keys() {
+        let count = view.metadata.partitions;
+        let mut own = (0..count).map(PartitionId).filter(|partition| view.is_mine(partition.slots(count).first));
+        let are_stamped = own.all(|partition| is_stamped(partition, &|| replication.has_strong()));
+
+        return if are_stamped { replication.stamps.newest() } else { Some(now) };
     }
 
-    pub fn set_all(&self, now: Duration) {
-        self.all.fetch_max(now.as_micros() as u64 + 1, Relaxed);
-    }
+    let of_key = |key| {
+        let slot = call.only_place().map_or_else(|| view.slot_in(call.database, key), |place| place.slot);
+        let is_strong = || replication.is_strong(view.namespace_of(call.database, key));
 
-    fn get(&self, slot: Slot) -> Option<Duration> {
-        let stamp = self.slots.get().map_or(0, |slots| slots[slot.index()].load(Relaxed)).max(self.all.load(Relaxed));
-        (stamp > 0).then(|| Duration::from_micros(stamp))
-    }
+        if is_stamped(view.partition_of(slot), &is_strong) { replication.stamps.get(slot) } else { Some(now) }
+    };
+    command::keys_of(call.command, calls.args(call)).filter_map(of_key).max()
 }

@@ -42,7 +42,7 @@ const CALL_BYTES_RESERVED: usize = 1024;
 pub(crate) struct Part {
     pub node: NodeId,
     pub work: Work<Vec<u8>>,
-    /// Number of keys in the fragments of split commands.
+    /// Number of keys that split commands and `KEYS` are expected to use.
     pub split_keys: usize,
     sent: Option<(Arc<RemoteCall>, Duration)>,
     pub result: Option<Result<Response, ForwardError>>,
@@ -126,8 +126,7 @@ pub(super) fn poll_batches(cx: &RoundContext<'_>, header: DataHeader, parts: &mu
     parts.iter().all(|part| part.result.is_some())
 }
 
-/// Returns whether a round may have changed the keys of one batch while another was being read. They were sent at
-/// `began`.
+/// Returns whether the keys of one batch may have changed while another was being read. They were sent at `began`.
 pub(super) fn may_be_torn(cx: &RoundContext<'_>, began: Duration, parts: &[Part]) -> bool {
     // The margin covers a difference in the rates of the nodes' clocks.
     let took = cx.since(began).as_micros() * 17 / 16 + 2;

@@ -266,12 +266,15 @@ impl Participant {
             require_dirty(cx, timing, work, &calls)?;
         }
 
+        if timing == Timing::Deferred {
+            self.claim.defer_writes();
+        }
+
         let now_ms = node.time.entry_ms(cx.now);
         let on_conflict = match locking {
             Locking::Prefix => {
                 let cut = self.take_prefix(cx, &mut calls, now_ms);
-                self.deferred = Some((calls, header));
-                return Ok(Some(Status::Ready(cut)));
+                return Ok(Some(self.defer(cx, calls, header, cut)));
             }
             Locking::Try => OnConflict::Fail,
             Locking::Ordered => OnConflict::Queue,
@@ -319,7 +322,7 @@ impl Participant {
 
         // A script gets such errors as the replies to its calls.
         if locking != Locking::Overtake {
-            check_all(cx, &calls)?;
+            check_all(cx, &calls, timing)?;
         }
 
         if timing == Timing::Deferred {
@@ -328,8 +331,7 @@ impl Participant {
             }
 
             let cut = calls.cut_after(calls.count_fitting(cx, now_ms));
-            self.deferred = Some((calls, header));
-            return Ok(Some(Status::Ready(cut)));
+            return Ok(Some(self.defer(cx, calls, header, cut)));
         }
 
         let start = out.len();
@@ -343,6 +345,13 @@ impl Participant {
             return Ok(Some(Status::Conflict));
         }
         Ok(Some(status))
+    }
+
+    /// Keeps the calls before `cut` for the commit.
+    fn defer(&mut self, cx: &RoundContext<'_>, mut calls: Box<Calls>, header: DataHeader, cut: Cut) -> Status {
+        calls.refuse_for_replicas(cx);
+        self.deferred = Some((calls, header));
+        Status::Ready(cut)
     }
 
     /// Returns whether an entry under `locks` may have been removed that was alive at the round's instant. Returns `false`
@@ -516,7 +525,7 @@ impl Participant {
         let Some(undo) = &mut self.undo else { return };
         let Some(anchor) = undo.end_in_anchor(node.replication(), &mut self.commit_waits) else { return };
 
-        node.rounds.stamps.set(&self.stamped, node.now());
+        node.replication().stamps.set(&self.stamped, node.now());
         self.tenures.retain(|(partition, _)| *partition != anchor);
         self.claim.release_where(|slot| Slot::new(slot).is_some_and(|slot| cx.view.partition_of(slot) == anchor));
         node.stats().worker(cx.thread).released_anchors.add(1);
@@ -562,7 +571,7 @@ impl Participant {
             self.commit_waits = waits;
 
             if has_deciders && !self.stamped.is_empty() {
-                node.rounds.stamps.set(&self.stamped, node.now());
+                node.replication().stamps.set(&self.stamped, node.now());
             }
             if !self.events.is_empty() {
                 node.notifier().publish_held_events(self.events.drain(..));
@@ -657,6 +666,7 @@ fn run_committed(
     let invocation = calls.invocation(site, call, mode).prepared();
 
     let run = |state: &mut ClientState, out: &mut ReplyBuffer| match out.len() <= node.reply_bytes_max() {
+        _ if call.is_refused => Err(view.by_key().out_of_memory(database, command.first_key(args).unwrap_or_default())),
         true => invocation.run(state, out),
         false => run_beyond_reply_limit(command, out, |out| invocation.run(state, out)),
     };
@@ -721,13 +731,18 @@ fn require_dirty(cx: &RoundContext<'_>, timing: Timing, work: Work<&[u8]>, calls
     result
 }
 
-/// Checks that the node would refuse none of a step's commands.
-fn check_all(cx: &RoundContext<'_>, calls: &Calls) -> Result<(), WireError> {
+/// Checks that the node would refuse none of a step's commands. A deferred unit of one command may still lack memory.
+fn check_all(cx: &RoundContext<'_>, calls: &Calls, timing: Timing) -> Result<(), WireError> {
     let is_any_full = cx.node.is_any_full(cx.view);
 
     for call in calls.list.iter().filter(|call| !call.is_script()) {
         check(cx, calls, call)?;
-        if is_any_full && cx.node.is_out_of_memory_for(cx.view, call.command, calls.args(call), call.database) {
+
+        let may_fail_alone = timing == Timing::Deferred && call.is_independent();
+        if is_any_full
+            && !may_fail_alone
+            && cx.node.is_out_of_memory_for(cx.view, call.command, calls.args(call), call.database)
+        {
             let key = call.command.first_key(calls.args(call)).unwrap_or_default();
             return Err(cx.view.by_key().out_of_memory(call.database, key));
         }
@@ -742,7 +757,6 @@ fn check(cx: &RoundContext<'_>, calls: &Calls, call: &ParsedCall) -> Result<(), 
     let ParsedCall { command, database, place, .. } = *call;
     let args = calls.args(call);
 
-    node.replication().check_replica_memory(node.engine(), view, command, args, database)?;
     node.replication().check_disk(view, command, args, database)?;
     check_pin_fence(view, command, args, database)?;
     node.replicator().guard(view, now, command, args, database, place).begin(&mut StrongKeys::default())

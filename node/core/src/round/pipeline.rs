@@ -1,7 +1,8 @@
 //! Runs the pipelined requests of many clients with one message per node.
 //!
-//! A *run* is a sequence of one client's *units*: commands, scripts, or transactions without `WATCH`. Reads, and writes for
-//! a single node, are sent as batches. Any other run must take effect in the order sent, so it needs a round:
+//! A *run* is a sequence of one client's *units*: commands, scripts, or transactions without `WATCH`. Writes for a single
+//! node are sent as a batch. So are reads, whose replies stand unless their keys were written meanwhile. Any other run
+//! needs a round to take effect in the order sent:
 //!
 //! ```text
 //! shared   the runs that a worker has gathered in one turn try to lock all their keys
@@ -87,6 +88,13 @@ pub(crate) struct PipelineReplies {
     pub unconfirmed: Option<WireError>,
 }
 
+impl Needs {
+    /// Returns whether a run of reads must see its keys at one instant, which also keeps the reads in order.
+    pub fn is_snapshot(&self) -> bool {
+        self.has_compound || self.is_strong
+    }
+}
+
 impl Run {
     fn complete(self, attempted: usize, unconfirmed: Option<WireError>) {
         self.job.complete(JobState::Pipelined(PipelineReplies { parts: self.parts, attempted, unconfirmed }));
@@ -137,7 +145,7 @@ impl Task for Batches {
         let is_done = |run: &mut Run| poll_batches(cx, DataHeader::new(run.context), &mut run.parts);
         let Some(run) = self.run.take_if(is_done) else { return false };
 
-        if run.needs.has_compound && may_be_torn(cx, began, &run.parts) {
+        if run.needs.is_snapshot() && may_be_torn(cx, began, &run.parts) {
             run.decline();
             return true;
         }

@@ -16,6 +16,9 @@ use dcache_replication::commit::message::{Call, Work, calls_in, take_bytes};
 use dcache_state::view::{View, ViewNode};
 use std::ops::Range;
 
+/// The work that `KEYS` is allowed before its node counts as silent, in keys of a split command.
+const LISTED_KEYS: usize = 40_000;
+
 /// The work of each node for a sequence of commands.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
@@ -116,11 +119,20 @@ impl Plan {
         let sources = match (command.routing, route::implied_slot(command, database)) {
             (Routing::Local, _) => Sources::None,
             (Routing::Everywhere(gather), None) => {
-                let owners = all_owners(view)?;
-                for owner in owners.iter() {
-                    call(owner.id, request);
+                let owners = match gather {
+                    Gather::Cursor => vec![route::scanned_slot(args).map_or(Ok(view.me), |slot| owner_of(view, slot))?],
+                    _ => all_owners(view)?.iter().map(|owner| owner.id).collect(),
+                };
+                for owner in &owners {
+                    call(*owner, request);
                 }
-                Sources::All(gather, owners.iter().map(|owner| owner.id).collect())
+
+                if gather == Gather::Concat {
+                    for part in &mut self.parts {
+                        part.split_keys += LISTED_KEYS;
+                    }
+                }
+                Sources::All(gather, owners)
             }
             (Routing::Split(merge), _) => {
                 let groups = by_owner(view, database, command, args)?;
@@ -171,8 +183,9 @@ impl Plan {
             for call in calls_in(&part.work.calls) {
                 let slots =
                     with_call(call.request, |command, args| route::slots_of(view, command, args, call.database));
-                for slot in slots.into_iter().flatten() {
-                    work.add_slot(slot);
+                let slots = slots.into_iter().flatten().filter_map(Slot::new);
+                for slot in slots.filter(|slot| owner_of(view, *slot) == Ok(part.node)) {
+                    work.add_slot(slot.number());
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 mod clock;
 mod composed;
+mod listings;
 mod pipelines;
 mod refusals;
 mod scripts;

@@ -44,7 +44,9 @@ pub(super) struct History {
     pub slots: BTreeSet<u16>,
     /// A slot of the partition that anchors the job's rounds, if they need one.
     pub anchor: Option<Slot>,
-    /// Whether the job runs with every slot and without undo data.
+    /// Whether the job runs with every slot.
+    pub needs_all_slots: bool,
+    /// Whether it also runs without undo data.
     pub is_exclusive: bool,
     /// Whether the job flushes a database on all nodes.
     pub needs_all_nodes: bool,
@@ -72,7 +74,7 @@ pub(crate) struct Attempt {
     /// Whether repeating the calls so far would change nothing further.
     pub(super) is_idempotent: bool,
     pub(super) remote_calls: u64,
-    /// The number of `SCAN` calls without a `COUNT`.
+    /// The number of `SCAN` calls.
     pub(super) scans: u32,
     /// The epoch that every node had reached when an exclusive attempt took its slots.
     pub(super) epoch: Option<u64>,
@@ -401,7 +403,8 @@ impl Restart {
         let mut plan = Plan::default();
 
         let mut slots: BTreeSet<u16> = history.slots.iter().chain(&job.slots).copied().collect();
-        if history.is_exclusive || history.retries.conflicts >= CONFLICTS_MAX {
+        history.needs_all_slots |= history.is_exclusive || history.retries.conflicts >= CONFLICTS_MAX;
+        if history.needs_all_slots {
             let is_served =
                 |slot: &u16| Slot::new(*slot).is_some_and(|slot| crate::route::to_owner(cx.view, slot).is_ok());
             slots.extend((0..SLOTS).filter(is_served));

@@ -7,7 +7,7 @@
 //! order.
 
 use super::loop_free::{LuaToken, tokens};
-use dcache_commands::{self as command, Command, Find, InternalFlags};
+use dcache_commands::{self as command, Command, Find};
 
 /// Returns whether the source shows that every call after the first write uses only declared keys.
 pub(super) fn names_its_keys(text: &[u8]) -> bool {
@@ -23,9 +23,7 @@ pub(super) fn names_its_keys(text: &[u8]) -> bool {
             LuaToken::Word(b"call" | b"pcall") => {
                 let Some(args) = arguments(behind) else { return false };
                 let Some(command) = args.first().and_then(|word| command_of(word)) else { return false };
-                let needs_other_nodes = |command: &Command| {
-                    counts_subscribers(command) || command.internal_flags.has(InternalFlags::FLUSHES)
-                };
+                let needs_other_nodes = |command: &Command| counts_subscribers(command) || command.uses_all_slots();
                 if has_written && (!has_declared_keys(command, &args, &names) || command.is_some_and(needs_other_nodes))
                 {
                     return false;

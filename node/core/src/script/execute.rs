@@ -6,21 +6,24 @@
 
 use super::attempt::Attempt;
 use super::machine::{ScriptHost, stopped};
+use crate::gateway::scan::scan_held;
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::isolation::{after_partial_run, is_refusal};
 use crate::job::{AbortReason, Job};
-use crate::round::compose::Composed;
+use crate::round::compose::{Composed, encoded};
 use crate::round::plan::{Plan, all_owners, owner_of};
 use crate::round::retry::AbortCause;
 use crate::round::tasks::RoundContext;
 use crate::route::{self, Route};
 use crate::strategy::{is_strong, may_anchor};
-use crate::transaction::with_call;
-use dcache_commands::{Command, InternalFlags, Routing, keys_of, written_keys};
+use crate::transaction::{with_args, with_call};
+use dcache_commands::{Command, Gather, InternalFlags, Routing, keys_of, written_keys};
 use dcache_keyspace::KeyPlace;
+use dcache_keyspace::scan::COUNT_DEFAULT;
 use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
+use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Args;
 use dcache_replication::commit::Deciders;
 use dcache_replication::commit::message::{Locking, Timing};
@@ -35,6 +38,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Number of undeclared slots beyond which a script has all clean partitions marked dirty, instead of waiting for each.
 const SLOTS_AWAITED_SINGLY_MAX: usize = 64;
+
+/// The `COUNT` up to which the pages of a script's scan grow. Lua can `unpack` about 8,000 values.
+const SCAN_COUNT_MAX: usize = 1000;
 
 /// A job on its thread.
 pub(super) struct Execution<'a> {
@@ -94,6 +100,12 @@ impl<'a> Execution<'a> {
             return self.fail(AbortCause::CannotUndo);
         }
 
+        let lists_all_slots = command.lists_keys() && route::implied_slot(command, database).is_none();
+        if lists_all_slots && !self.attempt.history.needs_all_slots && self.attempt.can_undo(self.job) {
+            self.attempt.history.needs_all_slots = true;
+            return self.fail(AbortCause::Conflict);
+        }
+
         self.attempt.is_idempotent = self.attempt.is_idempotent && command.is_idempotent(args);
         if !matches!(target.route, Route::Local) {
             self.check_may_leave()?;
@@ -116,8 +128,7 @@ impl<'a> Execution<'a> {
                 let run_batch = &mut |database, requests: &[Vec<u8>]| self.run_all(database, requests);
                 Composed { node, view, command, args, database, version, run_batch }.run(out)
             }
-            Route::Everywhere(_) if command.name == "scan" => self.scan(command, args, out),
-            Route::Everywhere(_) if !flushes => self.run_unlocked(command, args, out),
+            Route::Everywhere(Gather::Cursor) => self.scan(args).map(|page| out.extend(page)),
             _ => {
                 let replies = self.run_all(database, &[args.encoded()])?;
                 for reply in &replies {
@@ -126,6 +137,22 @@ impl<'a> Execution<'a> {
                 Ok(())
             }
         }
+    }
+
+    /// Returns a page of a `SCAN`. Each costs a round trip, so the default `COUNT` doubles with every call of a job.
+    fn scan(&mut self, args: Args<'_>) -> Result<Vec<u8>, WireError> {
+        let count = COUNT_DEFAULT.saturating_mul(2usize.saturating_pow(self.attempt.scans));
+        let count = count.min(SCAN_COUNT_MAX).to_string();
+        self.attempt.scans = self.attempt.scans.saturating_add(1);
+
+        // A `COUNT` of the script comes later, and takes precedence.
+        let words: Vec<&[u8]> =
+            args.iter().take(2).chain([b"COUNT", count.as_bytes()]).chain(args.iter().skip(2)).collect();
+        let view = self.view;
+        let RequestContext { database, version, .. } = self.state.context;
+
+        let run = |request| Ok(self.run_all(database, &[request])?.concat());
+        with_args(&encoded(&words), |args| scan_held(view, args, version, run)).unwrap_or(Err(WireError::Syntax))
     }
 
     /// Waits until a write's local partitions are marked dirty. A restart for each of them could take too long.

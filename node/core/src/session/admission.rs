@@ -7,7 +7,7 @@ use crate::isolation::Admission;
 use crate::job::{EncodedRequest, Job};
 use crate::route;
 use crate::transaction::{Footprint, Transaction};
-use dcache_commands::{Command, Flags, InternalFlags, Routing};
+use dcache_commands::{Command, Flags, Gather, InternalFlags, Routing};
 use dcache_protocol::error::WireError;
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::clients::listener_kind::ListenerKind;
@@ -79,7 +79,11 @@ impl<'a> Request<'a> {
             Routing::Split(_) | Routing::SameSlot | Routing::Sequential => {
                 view.owns_everything() || route::is_all_mine(view, command, args, database)
             }
-            Routing::Everywhere(_) => command.is_write() || route::implied_slot(command, database).is_some(),
+            // The parts of these listings are admitted on each node.
+            Routing::Everywhere(Gather::Cursor | Gather::Sum | Gather::Concat) => {
+                self.listener_kind == ListenerKind::Cluster || !route::is_everywhere(view, command, database)
+            }
+            Routing::Everywhere(_) => command.uses_all_slots(),
             // `WATCH` must not see a tentative value.
             Routing::Broadcast => !command.keys.is_empty(),
             _ => false,

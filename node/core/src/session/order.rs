@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! SET a ─► n2   SET b ─► n2   GET c ─► n2      concurrent
-//! GET a ─► n2   GET b ─► n3   GET c ─► local   concurrent but not atomic, like an MGET of these keys
+//! GET a ─► n2   GET b ─► n3   GET c ─► local   concurrent in eventual namespaces, whose reads may be stale anyway
 //! SET a ─► n2 │ SET b ─► n3 │ GET c ─► local   each waits for the reply to the previous one
 //! ```
 //!
@@ -31,8 +31,16 @@ impl Request<'_> {
         let Some(command) = self.parsed.command else { return false };
         let is_queued = state.transaction.as_ref().is_some_and(|transaction| transaction.is_open);
         let is_kept = is_queued && !command.internal_flags.has(InternalFlags::NEVER_QUEUED);
-        let admits = |order: &Arc<RequestOrder>| order.admits(self.bound_for(command, state), command.is_read());
+        let admits = |order: &Arc<RequestOrder>| {
+            order.admits(self.bound_for(command, state), self.may_pass_reads(command, state))
+        };
         !is_kept && !is_of_connection(command) && !state.order.as_ref().is_none_or(admits)
+    }
+
+    /// Returns whether the request may run before the client's earlier reads. The node's own sessions need no order.
+    fn may_pass_reads(&self, command: &'static Command, state: &ClientState) -> bool {
+        let is_strong = || self.node.strong_slot(self.view, command, self.args, state.context.database).is_some();
+        command.is_read() && (state.is_own || !(command.lists_keys() || is_strong()))
     }
 
     fn bound_for(&self, command: &'static Command, state: &ClientState) -> OrderedTarget {

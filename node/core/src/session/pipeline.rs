@@ -37,6 +37,9 @@ use std::time::Duration;
 /// The smallest limit on the units of a run. As many run in the ordinary way if a run was refused as a whole.
 const UNITS_MIN: usize = 16;
 
+/// Number of runs that take locks after strong reads without them have met a write.
+const LOCKED_RUNS: u8 = 8;
+
 /// The largest initial capacity of one node's calls.
 const PART_BYTES_RESERVED: usize = 4 << 10;
 
@@ -46,6 +49,8 @@ pub(super) struct Pipelining {
     sent: Option<Box<Sent>>,
     /// Number of units to forward at once, if the last attempt ran fewer than it sent.
     window: Option<usize>,
+    /// Number of further runs in which strong reads take locks, because a run without them has met a write.
+    pub locked_runs: u8,
 }
 
 #[derive(Debug)]
@@ -57,7 +62,7 @@ struct Sent {
     since: Duration,
     units: Vec<Unit>,
     is_round: bool,
-    has_compound: bool,
+    needs: Needs,
     /// The commands of the compound units and, once they have arrived, each node's replies.
     plan: Plan,
     /// The replies of the compound units.
@@ -107,10 +112,10 @@ impl Pipelining {
 }
 
 impl Sent {
-    /// Returns whether a unit stays behind, because it is a local read that can run later. It cannot if a compound read
-    /// might see an older value of its key.
+    /// Returns whether a unit stays behind, because it is a local read that can run later. It cannot if a later read
+    /// must not see an older state.
     fn keeps(&self, unit: &Unit, me: NodeId) -> bool {
-        !self.is_round && !self.has_compound && unit.owner == Some(me)
+        !self.is_round && !self.needs.is_snapshot() && unit.owner == Some(me)
     }
 }
 
@@ -206,14 +211,21 @@ impl Session {
                 self.batch.put_back();
                 Some(Step::Waiting)
             }
-            Way::Batches(units) => self.send_run(common, input, units, None),
-            Way::Round(units, needs) => self.send_run(common, input, units, Some(needs)),
+            Way::Batches(units, needs) => self.send_run(common, input, units, needs, false),
+            Way::Round(units, needs) => self.send_run(common, input, units, needs, true),
         };
         step.map_or(Pipelined::No, Pipelined::Stop)
     }
 
-    /// Starts a run, in a round if it has `needs`. Returns the step that waits for it.
-    fn send_run(&mut self, common: &Common<'_>, input: &[u8], units: Vec<Unit>, needs: Option<Needs>) -> Option<Step> {
+    /// Starts a run, and returns the step that waits for it.
+    fn send_run(
+        &mut self,
+        common: &Common<'_>,
+        input: &[u8],
+        units: Vec<Unit>,
+        needs: Needs,
+        is_round: bool,
+    ) -> Option<Step> {
         let Common { node, view, .. } = *common;
         let (parsed, args) = self.batch.request(input);
         let origin = self.request_of(common, parsed, args).origin(parsed.command?, &self.state);
@@ -223,8 +235,8 @@ impl Session {
             job: Some(Arc::clone(&job)),
             first: self.batch.position(),
             since: origin.started,
-            is_round: needs.is_some(),
-            has_compound: units.iter().any(|unit| unit.is_compound),
+            is_round,
+            needs,
             units,
             plan: Plan::default(),
             merged: Vec::new(),
@@ -234,8 +246,7 @@ impl Session {
         sent.plan = self.plan_run(common, &sent, input).ok()?;
 
         // The survey has checked all other requests, so runs without scripts can share a round with those of other users.
-        let has_script = needs.is_some_and(|needs| needs.has_script);
-        let user = if has_script { origin.context.user } else { 0 };
+        let user = if needs.has_script { origin.context.user } else { 0 };
 
         // Planning a script may have assigned the writer ID.
         let writer = self.state.context.writer;
@@ -246,7 +257,7 @@ impl Session {
             context: RequestContext { client: 0, database: 0, user, writer, ..origin.context },
             parts: std::mem::take(&mut sent.plan.parts),
             units: sent.units.len(),
-            needs: Needs { has_compound: sent.has_compound, ..needs.unwrap_or_default() },
+            needs,
             epoch: view.epoch(),
         };
         match sent.is_round {
@@ -308,8 +319,15 @@ impl Session {
         while sent.results.pop_if(|result| *result == Forwarded::NotRun).is_some() {}
         self.batch.mark_replied(sent.results.iter().map(|result| *result != Forwarded::NotRun));
 
+        // A round waits for the writes that have stopped these reads.
+        if !sent.is_round && sent.needs.is_strong && complete < sent.units.len() {
+            self.pipelining.locked_runs = LOCKED_RUNS;
+            return;
+        }
+        self.pipelining.locked_runs = self.pipelining.locked_runs.saturating_sub(1);
+
         // The unit at the cut runs alone, and queues for its keys. A refused run does not show which unit that is.
-        let alone = if complete == 0 && sent.has_compound { UNITS_MIN } else { 1 };
+        let alone = if complete == 0 && sent.needs.has_compound { UNITS_MIN } else { 1 };
         let passed: usize = sent.units.iter().take(complete + alone).map(|unit| unit.requests).sum();
         self.batch.forwards_from = sent.first + passed;
         self.pipelining.adapt_window(complete, sent.units.len());
@@ -338,12 +356,13 @@ impl Session {
                 unit.owner.and_then(|owner| unread.locate_next(owner)).map(|(part, at)| Forwarded::Replied(part, at))
             };
 
+            // A read that is repeated must not follow a later one.
+            let is_snapshot = !sent.is_round && sent.needs.is_snapshot();
+            let reply = reply.filter(|_| !is_snapshot || position < complete);
+
             if reply.is_none() {
                 complete = complete.min(position);
-
-                // No later unit of a round has run. In batches, a repeated compound read must not follow a later one.
-                let ends_run = if sent.is_round { position >= attempted } else { sent.has_compound };
-                if ends_run {
+                if (sent.is_round || is_snapshot) && position >= attempted {
                     break;
                 }
             }

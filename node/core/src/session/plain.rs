@@ -143,6 +143,7 @@ impl Session {
                     database,
                     now_ms: span.now_ms(),
                     only_reads: command.is_read(),
+                    lone_thread: Some(self.worker),
                     args,
                     first_key: args.get(1).map(|key| (key, place)),
                     reply: Reply::new(&mut *out, version),

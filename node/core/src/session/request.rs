@@ -252,6 +252,9 @@ impl Request<'_> {
             }
             Route::Remote(node) => Ok(Some(PendingReply::whole(self.origin(command, state), node, self.args))),
             Route::Split(_) => Ok(Some(self.job(command, state))),
+            Route::Everywhere(gather) if gateway::is_atomic(self.view, command, gather) => {
+                Ok(Some(self.job(command, state)))
+            }
             Route::Everywhere(gather) => {
                 gateway::everywhere(self.node, self.origin(command, state), gather, self.args, out)
             }

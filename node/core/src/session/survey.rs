@@ -13,6 +13,7 @@ use crate::round::plan::owner_of;
 use crate::script::run::cached_script_of;
 use crate::strategy::{Profile, is_strong};
 use dcache_commands::{Categories, Command, InternalFlags, Routing, keys_of};
+use dcache_protocol::level::ONE_SERVER;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{NodeId, Slot};
 use dcache_state::access::AccessChecks;
@@ -39,7 +40,7 @@ pub(super) struct Unit {
 pub(super) enum Way {
     /// This number of requests, or at least one, runs in the ordinary way.
     Ordinary(usize),
-    Batches(Vec<Unit>),
+    Batches(Vec<Unit>, Needs),
     Round(Vec<Unit>, Needs),
 }
 
@@ -110,7 +111,9 @@ impl Session {
         {
             survey.units.push(unit);
         }
-        survey.into_way()
+        // Only a replicated partition stamps its strong writes, and only from this level.
+        let has_stamps = common.view.has_replicas() && common.view.metadata.level >= ONE_SERVER;
+        survey.into_way(has_stamps && self.pipelining.locked_runs == 0)
     }
 }
 
@@ -283,9 +286,16 @@ impl Survey<'_> {
         }
     }
 
-    fn into_way(mut self) -> Way {
+    /// `may_skip_locks` is set if strong reads of several nodes may be sent as batches.
+    fn into_way(mut self, may_skip_locks: bool) -> Way {
         let Some(first) = self.units.first().copied() else { return Way::Ordinary(0) };
         let needs_locks = self.writes || (self.needs.has_compound && self.units.iter().any(Unit::is_transaction));
+
+        let is_spread = || self.units.iter().any(|unit| unit.owner.is_none() || unit.owner != first.owner);
+        if !needs_locks && self.strong.is_some() && self.units.len() > 1 && is_spread() {
+            let needs = self.final_needs();
+            return if may_skip_locks { Way::Batches(self.units, needs) } else { Way::Round(self.units, needs) };
+        }
 
         if needs_locks {
             // The ordinary path does not wait between requests for the same node, so two nodes take two round trips.
@@ -308,7 +318,8 @@ impl Survey<'_> {
         }
 
         self.units.truncate(count);
-        Way::Batches(self.units)
+        let has_compound = self.units.iter().any(|unit| unit.is_compound);
+        Way::Batches(self.units, Needs { has_compound, ..Needs::default() })
     }
 
     fn final_needs(&self) -> Needs {

@@ -5,7 +5,7 @@ use super::try_each;
 use crate::node::Node;
 use crate::route::{self, Route};
 use crate::strategy::Profile;
-use dcache_commands::{Gather, InternalFlags, Routing};
+use dcache_commands::{Gather, Routing};
 use dcache_protocol::Slot;
 use dcache_state::clients::listener_kind::ListenerKind;
 use dcache_state::locks::Lock;
@@ -20,7 +20,7 @@ pub(crate) struct Footprint {
     pub may_write: bool,
     /// Whether a request is a script, needs values from several nodes, or is a cluster-wide `SCAN` or `RANDOMKEY`.
     pub needs_thread: bool,
-    flushes: bool,
+    uses_all_slots: bool,
 }
 
 impl Footprint {
@@ -44,12 +44,11 @@ impl Footprint {
             let args = queued.args;
             let database = queued.database;
 
-            let flushes =
-                command.internal_flags.has(InternalFlags::FLUSHES) && route::implied_slot(command, database).is_none();
-            all.flushes |= flushes;
-            all.profile.writes |= flushes;
+            let uses_all_slots = command.uses_all_slots() && route::implied_slot(command, database).is_none();
+            all.uses_all_slots |= uses_all_slots;
+            all.profile.writes |= uses_all_slots && command.is_write();
             all.may_write |= command.may_write();
-            if command.routing != Routing::Broadcast && !flushes {
+            if command.routing != Routing::Broadcast && !uses_all_slots {
                 all.locks.extend(node.locks_of(view, command, args, database));
                 all.profile.add(node, view, command, args, database, queued.bytes.len());
             }
@@ -84,6 +83,6 @@ impl Footprint {
 
     /// Returns the locks for running inline.
     pub fn into_locks(self) -> Vec<Lock> {
-        if self.flushes { Slot::all().map(|slot| Lock::on_slot(slot.number())).collect() } else { self.locks }
+        if self.uses_all_slots { Slot::all().map(|slot| Lock::on_slot(slot.number())).collect() } else { self.locks }
     }
 }

@@ -49,6 +49,8 @@ struct ClaimState {
     holder: Holder,
     /// Whether the claims of [`Holder::Turn`] do not conflict with this one.
     passes_turns: bool,
+    /// Whether the request writes only after it has committed.
+    defers_writes: bool,
     /// Time of the last sweep before the claim first asked for locks.
     since: Duration,
     grant: Grant,
@@ -154,9 +156,19 @@ impl Table {
         self.claims[id as usize].grant
     }
 
-    /// Lets a claim pass those of [`Holder::Turn`].
-    pub fn pass_turns(&mut self, id: u32) {
-        self.claims[id as usize].passes_turns = true;
+    /// Sets the properties of a claim that [`ClaimState`] describes.
+    pub fn describe(&mut self, id: u32, passes_turns: bool, defers_writes: bool) {
+        let claim = &mut self.claims[id as usize];
+        claim.passes_turns = passes_turns;
+        claim.defers_writes = defers_writes;
+    }
+
+    /// Returns whether a holder of `slot` may have made changes that it can still undo.
+    pub fn is_tentative(&self, slot: u16) -> bool {
+        let held = self.queue(slot).iter().take_while(|entry| entry.stage == Stage::Held);
+        let mut writers = held.filter(|entry| !entry.lock.is_shared).map(|entry| &self.claims[entry.claim as usize]);
+
+        writers.any(|claim| !claim.defers_writes && claim.holder != Holder::Turn)
     }
 
     /// Returns whether a command with `lock` may run now, on a thread that acts for claim `id`.
@@ -310,6 +322,7 @@ impl Table {
         claim.grant = Grant::default();
         claim.busy = None;
         claim.passes_turns = false;
+        claim.defers_writes = false;
 
         self.spare_claims.push(id);
     }

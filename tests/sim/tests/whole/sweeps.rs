@@ -519,6 +519,21 @@ mod mutants {
     }
 
     #[test]
+    fn reordered_reads_are_caught() {
+        let features = Features::parse("Replicas,Strong,RacingReads,PacketLoss");
+        let setting = Setting { mixed: Some(features), ..Setting::default() };
+        let rule = Some(Rule::StrongWritesAreStamped);
+
+        break_rule(rule);
+        let (seed, violation) = caught(rule, setting).expect("a violation");
+        eprintln!("{rule:?}: {seed}");
+        assert!(violation.contains("unserializable"), "{violation}");
+
+        break_rule(None);
+        assert_eq!(world::run(seed, setting).violation, None, "seed {seed}");
+    }
+
+    #[test]
     fn request_that_overtakes_a_retry_is_caught() {
         let rule = Some(Rule::RefusalsHoldBackFollowers);
         break_rule(rule);

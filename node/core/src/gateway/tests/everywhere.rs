@@ -2,59 +2,73 @@
 
 use super::*;
 
+/// Returns three nodes with 30 keys.
+fn filled() -> Cluster {
+    let cluster = Cluster::new(3);
+    for n in 0..30 {
+        assert_eq!(gateway(&cluster).call(&["SET", &format!("k{n}"), "v"]), "+OK\r\n");
+    }
+    cluster
+}
+
 #[test]
 fn nodes_with_stale_epoch_are_retried() {
     for request in [&["DBSIZE"][..], &["KEYS", "*"], &["SCAN", "0", "COUNT", "1000"], &["FLUSHALL"]] {
-        let cluster = Cluster::new(3);
+        let cluster = filled();
         let mut client = gateway(&cluster);
-        (0..30).for_each(|n| assert_eq!(client.call(&["SET", &format!("k{n}"), "v"]), "+OK\r\n"));
+        let kept: u64 = [0, 2].iter().map(|n| cluster.nodes[*n].items()).sum();
+
         // Only the gateway has the new metadata.
         let metadata = moved(2);
         cluster.nodes[0].publish(Arc::new(metadata.clone()), None);
-        let pending_reply = open(&mut client, request);
-        let replies: Vec<_> = pending_reply.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
-        assert!(replies.iter().all(|reply| *reply == Err(ForwardError::NotOwner)), "{request:?}: {replies:?}");
+        let mut pending_reply = open(&mut client, request);
         let mut out = Vec::new();
-        let ReplyOutcome::Again(again) = pending_reply.finish(&client.node, replies, &mut out) else {
-            panic!("{request:?}")
-        };
-        assert!(again.delay > std::time::Duration::ZERO);
-        cluster.publish(&metadata);
-        let before: u64 = [0, 2].iter().map(|n| cluster.nodes[*n].items()).sum();
-        cluster.finish(&client.node, again, &mut out);
+
+        if let Some(job) = pending_reply.job() {
+            client.node.submit(0, job, Arc::new(|| {}));
+            while cluster.hop() {}
+            assert!(!job.reply.is_settled(), "{request:?}");
+
+            cluster.publish(&metadata);
+            cluster.run_until(|| job.reply.is_settled());
+        } else {
+            let replies: Vec<_> = pending_reply.sub_requests.iter().map(|it| cluster.carry(it)).collect();
+            assert_eq!(replies, [Err(ForwardError::NotOwner)]);
+
+            let ReplyOutcome::Again(again) = pending_reply.finish(&client.node, replies, &mut out) else { panic!() };
+            assert!(again.delay > std::time::Duration::ZERO);
+            cluster.publish(&metadata);
+            pending_reply = again;
+        }
+        cluster.finish(&client.node, pending_reply, &mut out);
+
         let reply = String::from_utf8(out).expect("text");
         let counted = match request[0] {
             "DBSIZE" => reply[1..].trim().parse().expect("a number"),
             "KEYS" => value_of(&reply).as_slice().expect("keys").len(),
             "SCAN" => page_of(&reply).1.len(),
-            _ => usize::try_from(before).expect("few") * usize::from(reply == "+OK\r\n"),
+            _ => usize::try_from(kept).expect("few") * usize::from(reply == "+OK\r\n"),
         };
-        assert_eq!(counted as u64, before, "{request:?}: {reply}");
+        assert_eq!(counted as u64, kept, "{request:?}: {reply}");
     }
 }
 
 #[test]
 fn epoch_change_matters_only_before_an_owner_runs() {
-    let cluster = Cluster::new(3);
-    let mut client = gateway(&cluster);
-    (0..30).for_each(|n| assert_eq!(client.call(&["SET", &format!("k{n}"), "v"]), "+OK\r\n"));
-    let carry = |pending_reply: &PendingReply| -> Vec<_> {
-        pending_reply.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect()
-    };
+    let cluster = filled();
+    let kept: u64 = [0, 2].iter().map(|n| cluster.nodes[*n].items()).sum();
+    let [mut early, mut late] = [(); 2].map(|()| gateway(&cluster));
+    fixture::pass(std::time::Duration::from_millis(10));
 
-    let early = open(&mut client, &["DBSIZE"]);
-    let late = open(&mut gateway(&cluster), &["DBSIZE"]);
-    let early_replies = carry(&early);
+    let has_run = early.start(&["DBSIZE"]);
+    cluster.hop();
+    let is_sent = late.start(&["DBSIZE"]);
+    cluster.poll_rounds();
     cluster.publish(&moved(2));
-    let late_replies = carry(&late);
 
-    let mut out = Vec::new();
-    assert!(matches!(early.finish(&client.node, early_replies, &mut out), ReplyOutcome::Done(..)));
-    assert_eq!(out, b":30\r\n");
-
-    let ReplyOutcome::Again(again) = late.finish(&client.node, late_replies, &mut out) else { panic!("slots moved") };
-    let ReplyOutcome::Again(again) = again.finish(&client.node, Vec::new(), &mut out) else { panic!("it has paused") };
-    assert_eq!(again.sub_requests.iter().map(|sub_request| sub_request.to).collect::<Vec<_>>(), [id(2)]);
+    cluster.run_until(|| has_run.is_ready() && is_sent.is_ready());
+    assert_eq!(early.finish(has_run), ":30|");
+    assert_eq!(late.finish(is_sent), format!(":{kept}|"));
 }
 
 #[test]
@@ -68,11 +82,11 @@ fn unserved_slots_are_reported_not_silently_skipped() {
         partition.primary = None;
     }
     cluster.publish(&metadata);
-    let why = "-CLUSTERDOWN node n2 does not serve all its slots yet";
-    assert_eq!(client.call(&["DBSIZE"]), format!("{why}: its keys are unavailable\r\n"));
+    let why = "node n2 does not serve all its slots yet";
+    assert_eq!(client.call(&["DBSIZE"]), format!("-CLUSTERDOWN Hash slot not served: {why}\r\n"));
     assert_eq!(
         client.call(&["FLUSHALL"]),
-        format!("{why}: its keys were skipped, but the command ran on all other nodes\r\n")
+        format!("-CLUSTERDOWN {why}: its keys were skipped, but the command ran on all other nodes\r\n")
     );
     assert!(client.call(&["RANDOMKEY"]).starts_with("$-1"), "the other nodes have no keys");
 }
@@ -138,31 +152,33 @@ fn later_epoch_with_the_same_partitions_is_accepted() {
 #[test]
 fn failed_write_reports_that_its_local_part_ran() {
     let [mine, there] = [0, 1].map(|n| key_of(n, 2, 0));
+    let cluster = Cluster::new(2);
+    let mut client = gateway(&cluster);
+    cluster.lease();
+    client.call(&["SET", &mine, "v"]);
+    cluster.broken.borrow_mut().insert(id(1), ForwardError::Unreachable);
 
-    for request in [&["FLUSHDB"][..], &["INVALIDATE", "KEY", &mine, &there]] {
-        let cluster = Cluster::new(2);
-        let mut client = gateway(&cluster);
-        cluster.lease();
-        client.call(&["SET", &mine, "v"]);
-        cluster.broken.borrow_mut().insert(id(1), ForwardError::Unreachable);
+    let reply = client.call(&["FLUSHDB"]);
+    assert_eq!(cluster.nodes[0].items(), 1, "a flush runs everywhere or nowhere");
+    assert!(reply.ends_with("did not run the request\r\n"), "{reply}");
 
-        let reply = client.call(request);
-
-        assert_eq!(cluster.nodes[0].items(), 0, "{request:?}");
-        assert!(reply.ends_with("; the command may have run on other nodes\r\n"), "{request:?}: {reply}");
-    }
+    let reply = client.call(&["INVALIDATE", "KEY", &mine, &there]);
+    assert_eq!(cluster.nodes[0].items(), 0);
+    assert!(reply.ends_with("; the command may have run on other nodes\r\n"), "{reply}");
 }
 
 #[test]
 fn refused_flush_reports_that_other_nodes_flushed() {
-    let cluster = Cluster::new(2);
+    let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
+    take_down(&cluster, 2);
     let pending_reply = open(&mut client, &["FLUSHDB"]);
 
     let mut out = Vec::new();
     pending_reply.finish(&client.node, vec![Ok(b"-CLUSTERDOWN no lease\r\n".to_vec())], &mut out);
 
-    assert_eq!(String::from_utf8_lossy(&out), "-CLUSTERDOWN no lease; the command may have run on other nodes\r\n");
+    let reply = String::from_utf8_lossy(&out);
+    assert!(reply.starts_with("-CLUSTERDOWN node n3 is down: its keys were skipped"), "{reply}");
 }
 
 #[test]

@@ -78,7 +78,7 @@ fn cluster_wide_commands_name_the_down_node() {
         client.call(&["SET", &format!("k{n}"), "v"]);
     }
     take_down(&cluster, 1);
-    let expected = "-CLUSTERDOWN node n2 is down: its keys are unavailable\r\n";
+    let expected = "-CLUSTERDOWN Hash slot not served: node n2 is down\r\n";
     assert_eq!(client.call(&["DBSIZE"]), expected);
     assert_eq!(client.call(&["KEYS", "*"]), expected);
     assert!(client.call(&["RANDOMKEY"]).starts_with('$'), "any key will do");
@@ -148,7 +148,7 @@ fn forwarding_errors_state_whether_request_ran() {
         assert_eq!(client.call(&["SET", &there, "v"]), format!("{of_write}\r\n"));
         assert_eq!(client.call(&["GET", &there]), format!("{text}\r\n"));
         assert_eq!(client.call(&["INVALIDATE", "KEY", &mine, &there, &other]), format!("{of_write}{others}"));
-        assert_eq!(client.call(&["DBSIZE"]), format!("{text}\r\n"));
+        assert_eq!(client.call(&["SCRIPT", "EXISTS", "0"]), format!("{text}\r\n"));
         assert_eq!(client.node.traffic().forward_errors - errors_before, 4);
 
         // A round that one node has not run takes effect on no other node.
@@ -158,6 +158,7 @@ fn forwarding_errors_state_whether_request_ran() {
                 vec!["MGET", &mine, &there],
                 vec!["MGET", &mine, &there, &other],
                 vec!["EXISTS", &mine, &there, &other],
+                vec!["DBSIZE"],
                 vec!["MSET", &mine, "v", &there, "v", &other, "v"],
             ] {
                 let pending_reply = client.start(&args);
@@ -698,8 +699,14 @@ fn malformed_peer_reply_returns_error() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let [mine, there] = [0, 1].map(|n| key_of(n, 3, 0));
-    for args in [vec!["MGET", &mine, &there], vec!["DEL", &mine, &there], vec!["DBSIZE"], vec!["KEYS", "*"]] {
-        for expected in [&b""[..], b"*1\r\n", b"*2\r\n$1\r\na", b"$1\r\nx\r\n", b"*99999999\r\n", b"+"] {
+    for expected in [&b""[..], b"*1\r\n", b"*2\r\n$1\r\na", b"$1\r\nx\r\n", b"*99999999\r\n", b"+"] {
+        for gather in [dcache_commands::Gather::Sum, dcache_commands::Gather::Concat] {
+            let merged =
+                merge::gathered(&client.node, gather, &[expected.to_vec()], Default::default(), &mut Vec::new());
+            assert_eq!(merged, Err(merge::malformed()), "{gather:?} {expected:?}");
+        }
+
+        for args in [vec!["MGET", &mine, &there], vec!["DEL", &mine, &there]] {
             let pending_reply = open_split(&mut client, &args);
             let replies = pending_reply.sub_requests.iter().map(|_| Ok(expected.to_vec())).collect();
             let mut out = Vec::new();

@@ -525,3 +525,41 @@ fn pipelined_mget_sees_no_part_of_an_mset() {
     cluster.set_stopped(0, false);
     assert_eq!(reader.finish(), "*2|$1|1|$1|1|$1|1|");
 }
+
+#[test]
+fn strong_reads_of_several_nodes_keep_their_order() {
+    let [_, first, second] = keys();
+    let cluster = replicated(Consistency::Strong);
+
+    // The second read runs before both writes, and the first after them.
+    cluster.set_stopped(1, true);
+    let reads = Started::new(&cluster, &format!("GET {first}|GET {second}"));
+    while cluster.hop() {}
+    for (owner, key) in [(2, &second), (1, &first)] {
+        assert_eq!(cluster.client(owner, Gateway).request(&format!("SET {key} v")), "+OK|");
+        cluster.replicate();
+    }
+    cluster.set_stopped(1, false);
+
+    assert_eq!(reads.finish(), "$1|v|$1|v|");
+}
+
+#[test]
+fn strong_reads_without_writes_take_one_round_trip() {
+    let cluster = replicated(Consistency::Strong);
+
+    assert_eq!(Started::new(&cluster, &repeated("GET k#")).finish(), "$-1|".repeat(50));
+    assert_eq!(round_trips(&cluster), 1);
+}
+
+#[test]
+fn strong_read_waits_for_an_earlier_one_elsewhere() {
+    let [_, first, second] = keys();
+    let cluster = replicated(Consistency::Strong);
+    let mut client = cluster.client(0, Gateway);
+    let mut send =
+        |key| client.session.advance(&client.node, format!("GET {key}\r\n").as_bytes(), &mut Vec::new()).step;
+
+    let steps = [send(&first), send(&first), send(&second)];
+    assert!(matches!(steps, [Step::Forward(_), Step::Forward(_), Step::Waiting]), "{steps:?}");
+}

@@ -189,6 +189,7 @@ fn only_idempotent_requests_run_without_undo_data() {
     for request in [&transaction as &dyn Fn(&str) -> String, &script] {
         let configs = (0..NODES).map(|number| Config { memory_bytes: 512 << 20, ..fixture::config(number) });
         let cluster = Cluster::of(configs.map(|config| Node::new(config, Arc::new(metadata.clone()))).collect());
+        cluster.publish(&metadata);
         let mut client = cluster.client(0, Gateway);
         assert_eq!(client.request(&format!("SETRANGE {large} 70000000 x")), ":70000001|");
 

@@ -21,6 +21,9 @@ const UNITS_MAX: u64 = 4;
 /// The number of units in a burst of runs.
 const RUN_UNITS_MAX: usize = 6;
 
+/// The number of keys in a race between reads and writes.
+const RACED_KEYS: usize = 2;
+
 /// The number of units from which those of a burst are selected.
 const CANDIDATES_MAX: usize = 50;
 
@@ -61,6 +64,27 @@ impl Driver {
         self.world.count_success(Feature::SharedRounds.counter());
         let delays = if self.world.random(0..3) == 0 { 4 } else { 1 };
         self.run_together(clients, &pipelines, delays, reader).await
+    }
+
+    /// Has one client read a few keys, while another writes them in the opposite order.
+    pub async fn race_reads(&mut self, reader: &mut Client) -> Checked {
+        let mut writes = Vec::new();
+        while writes.len() < RACED_KEYS {
+            writes.extend(Some(self.workload.single_key_command()).filter(Unit::writes));
+        }
+
+        let name = |key: &KeyId| self.workload.keys[*key].name.as_str();
+        let read = |key: &KeyId| Unit::command(args(&["DUMP", name(key)]), [*key].into());
+        let reads: Vec<Unit> = writes.iter().rev().flat_map(|write| &write.keys).map(read).collect();
+
+        let mut clients = Vec::new();
+        for _ in 0..2 {
+            let Some(client) = Client::connect(&self.world, &self.avoided, self.version).await else { return Ok(()) };
+            clients.push(client);
+        }
+
+        self.world.count_success(Feature::RacingReads.counter());
+        self.run_together(clients, &[&reads, &writes], 4, reader).await
     }
 
     /// Has each client send its pipeline after less than `delays` milliseconds, and checks the replies and the keys.
@@ -175,7 +199,8 @@ impl Driver {
             let is_eventual = unit.keys.iter().any(|key| self.causes.spec(*key).consistency == Consistency::Eventual);
 
             unit.commands.iter().all(|command| match &*command[0] {
-                "KEYS" | "SCAN" | "DBSIZE" | "FLUSHDB" | "FLUSHALL" => false,
+                // Even a scan that ends in one page promises only the keys that were present throughout.
+                "SCAN" => unit.form != Form::Command,
                 "XREAD" | "LMPOP" | "ZMPOP" => !is_split,
                 // A `get` looks up each key separately.
                 "get" => command.len() == 2,

@@ -73,8 +73,6 @@ pub struct Driver {
     pub avoided: Vec<usize>,
     /// Whether a request may still take effect. No other is sent until the next audit.
     pub is_in_doubt: bool,
-    /// Whether a write has been refused during the current fault. Nodes that missed its abort have not undone it yet.
-    has_refused_write: bool,
     /// The time at which a blocking command last ended.
     unblocked_at: Duration,
     /// The time at which the latest incidents began.
@@ -167,7 +165,6 @@ impl Driver {
             scans: Scans::default(),
             avoided: Vec::new(),
             is_in_doubt: false,
-            has_refused_write: false,
             unblocked_at: Duration::ZERO,
             incident_at: Duration::ZERO,
             clients: (0..CLIENTS).map(|_| None).collect(),
@@ -245,7 +242,6 @@ impl Driver {
 
         self.note_keys();
         self.causes.incidents.extend(incidents);
-        self.has_refused_write = false;
         self.incident_at = now();
         let world = self.world.clone();
         let start = |incident: &Incident| {
@@ -331,6 +327,7 @@ impl Driver {
             62..74 if has(Feature::Users) => self.run_restricted().await?,
             55..70 if has(Feature::Wait) => self.wait_for_replicas(&mut client).await?,
             76..86 | 97..100 if has(Feature::SharedRounds) => self.burst_of_runs(&mut client).await?,
+            60..62 | 74..76 if has(Feature::RacingReads) => self.race_reads(&mut client).await?,
             70..82 if has(Feature::Concurrent) => self.burst(&mut client).await?,
             82..94 if has(Feature::Memcached) => self.run_memcached().await?,
             _ => {
@@ -426,19 +423,6 @@ impl Driver {
         Ok(())
     }
 
-    /// Gives up on a unit that lists keys while they expire or are evicted, or while a refused write is being undone.
-    /// `KEYS` is not isolated, and other nodes run it by their own clocks ("Atomicity" in `transactions.md`).
-    fn excuse_listing(&mut self, unit: &Unit) {
-        let lists = unit.commands.iter().any(|command| matches!(&*command[0], "KEYS" | "SCAN" | "DBSIZE"));
-        let has_two_clocks = unit.commands.len() > 1 && self.features.has(Feature::Expiry);
-        let has_eviction = unit.commands.len() > 1 && self.causes.has_just_evicted;
-        let has_open_round = self.has_refused_write && self.causes.has_fault();
-
-        if lists && self.world.layout.nodes > 1 && (has_two_clocks || has_eviction || has_open_round) {
-            self.oracle.give_up();
-        }
-    }
-
     pub fn permits(&mut self) -> Vec<Permit> {
         let permits = self.causes.permits(&self.world);
         if (0..permits.len()).any(|key| self.causes.is_unpredictable(key)) {
@@ -523,8 +507,6 @@ impl Driver {
         if may_lose_a_key || unit.has_unfinished_scan(outcome) {
             self.oracle.give_up();
         }
-        self.excuse_listing(unit);
-        self.has_refused_write |= matches!(outcome, Outcome::Refused(_)) && unit.writes() && self.causes.has_fault();
 
         // Without replicas, a node that is marked down can return with its part ("What a failure loses" in `guarantees.md`).
         let may_keep_part = unit.keys.iter().any(|key| self.causes.has_no_replica(*key));

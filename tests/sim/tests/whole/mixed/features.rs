@@ -133,6 +133,8 @@ features! {
     HugeValues: 200,
     /// A node that has restarted takes its partitions back.
     Failback: 500,
+    /// One client reads a few keys in a pipeline, while another writes them in the opposite order.
+    RacingReads: 500,
 }
 
 impl Feature {

@@ -54,10 +54,11 @@ pub struct Concurrent<'a> {
 
 impl Concurrent<'_> {
     /// Returns whether the unit had its reply before `other` was sent, or comes first in their pipeline. Two reads of a
-    /// pipeline are not ordered ("order" in `guarantees.md`).
+    /// pipeline are ordered only if both are strong ("order" in `guarantees.md`).
     fn precedes(&self, other: &Concurrent<'_>) -> bool {
-        let is_ordered =
-            self.context.connection == other.context.connection && (self.unit.writes() || other.unit.writes());
+        let are_strong = self.context.is_strong && other.context.is_strong;
+        let has_order = are_strong || self.unit.writes() || other.unit.writes();
+        let is_ordered = has_order && self.context.connection == other.context.connection;
         let is_ahead = is_ordered && self.position.zip(other.position).is_some_and(|(own, its)| own < its);
 
         matches!(self.outcome, Outcome::Replied(_)) && (is_ahead || self.context.span.end < other.context.span.start)

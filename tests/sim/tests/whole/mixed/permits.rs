@@ -24,9 +24,6 @@ pub struct Causes {
     has_evicted: bool,
     /// Whether any node has ever found nothing to evict but held entries.
     has_evicted_held: bool,
-    /// The running nodes' total of evictions at the last call of [`Causes::permits`], and whether that call changed it.
-    evictions: u64,
-    pub has_just_evicted: bool,
     /// Whether any node has reported a failed save, after which it saves nothing for a while.
     has_failed_save: bool,
     /// Whether each crash is a power failure.
@@ -49,8 +46,6 @@ impl Causes {
             cores: Vec::new(),
             has_evicted: false,
             has_evicted_held: false,
-            evictions: 0,
-            has_just_evicted: false,
             has_failed_save: false,
             has_power_failures: super::incidents::has_power_failures(world),
         }
@@ -119,10 +114,6 @@ impl Causes {
             self.has_evicted |= stats.iter().any(|stats| stats.evictions + stats.refused > 0);
             self.has_evicted_held |= stats.iter().any(|stats| stats.held_evictions > 0);
         }
-
-        let evictions = self.cores.iter().flat_map(|core| core.engine().stats()).map(|stats| stats.evictions).sum();
-        self.has_just_evicted = evictions != self.evictions;
-        self.evictions = evictions;
 
         for process in world.nodes().filter_map(|node| world.process(node)) {
             self.has_failed_save |= process.with(|_| process.store.stats().errors > 0);
