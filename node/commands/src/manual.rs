@@ -97,14 +97,14 @@ pub fn at_gateway(routing: Routing) -> &'static str {
             "Runs on the node that owns the keys. If they are on several nodes, one of those locks the keys, \
                  fetches the values and writes the result, which is atomic."
         }
-        Routing::Sequential => "The owners of the keys are tried in key order.",
+        Routing::Sequential => {
+            "Each owner is asked about its own keys. Unless it may block, it is atomic across nodes."
+        }
         Routing::Script => "Runs on the node that owns most of the declared keys. It is atomic across nodes.",
         Routing::Clients => "Covers the clients of all nodes that are up.",
         Routing::Everywhere(Gather::Cursor) => "One node at a time returns its own keys.",
         Routing::Everywhere(Gather::Any) => "Runs on every node, and one of the replies is returned.",
-        Routing::Everywhere(_) => {
-            "Every node runs it for its own keys, and the replies are merged. It is not atomic across nodes."
-        }
+        Routing::Everywhere(_) => "Every node runs it for its own keys, and the replies are merged.",
         Routing::Proposed => {
             "The receiving node commits the change to the cluster metadata and replies once it has applied \
                  the change. This also applies on the cluster port."

@@ -248,7 +248,7 @@ impl Job {
             return Job::of_transaction(request, &footprint, now);
         }
 
-        if matches!(command.routing, Routing::Split(_) | Routing::Everywhere(_)) {
+        if matches!(command.routing, Routing::Split(_) | Routing::Everywhere(_)) || command.name == "xread" {
             return Arc::new(Job::new(Kind::Atomic, request, now));
         }
 

@@ -6,6 +6,7 @@
 use crate::node::Node;
 use dcache_commands::{Command, InternalFlags, Routing, keys_of, written_keys};
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::ONE_SERVER;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{PartitionId, Slot};
 use dcache_state::view::View;
@@ -193,6 +194,11 @@ pub(crate) fn is_strong(node: &Node, view: &View, database: u16, key: &[u8], slo
     let replication = node.replication();
 
     replication.has_strong() && may_be_split() && replication.is_strong(view.namespace_of(database, key))
+}
+
+/// Returns whether strong writes stamp their slots, so that strong reads of several nodes can be tried without locks.
+pub(crate) fn stamps_strong_writes(view: &View) -> bool {
+    view.has_replicas() && view.metadata.level >= ONE_SERVER
 }
 
 /// Returns whether an anchor can keep a write to this key together with others through a failover.

@@ -134,8 +134,7 @@ impl GuardedRequest<'_> {
             return self.begin_key(key, place, begun);
         }
 
-        let mut partitions = (0..self.view.metadata.partitions).map(PartitionId);
-        if self.command.lists_keys() && partitions.any(|partition| self.replication.has_inherited(partition)) {
+        if self.command.lists_keys() && self.view.own_partitions().any(|it| self.replication.has_inherited(it)) {
             return Err(WireError::NotServing);
         }
 

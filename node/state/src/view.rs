@@ -447,6 +447,12 @@ impl View {
         Some((owner, run.last.number() + 1))
     }
 
+    /// Returns the partitions whose slots this node owns.
+    pub fn own_partitions(&self) -> impl Iterator<Item = PartitionId> {
+        let count = self.metadata.partitions;
+        (0..count).map(PartitionId).filter(move |partition| self.is_mine(partition.slots(count).first))
+    }
+
     /// Returns the minimum epoch to attach to a request that covers all of a node's slots. A node at an earlier epoch
     /// may not know about the partitions that it has gained.
     pub fn epoch_named(&self) -> u64 {

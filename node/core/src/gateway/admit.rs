@@ -109,7 +109,7 @@ fn way_of<'a>(cx: &RoundContext<'a>, header: DataHeader, is_own: bool, args: Arg
 
     let slots = || keys_of(command, args).map(|key| view.slot_in(database, key));
     let is_script = command.routing == Routing::Script;
-    if is_script || matches!(command.routing, Routing::Split(_) | Routing::SameSlot) {
+    if is_script || matches!(command.routing, Routing::Split(_) | Routing::SameSlot | Routing::Sequential) {
         if !route::is_all_mine(view, command, args, database) {
             return job_or_refusal(command, is_own, slots().any(|slot| view.is_mine(slot)));
         }

@@ -19,20 +19,19 @@ pub(crate) use streams::{is_probed, probe_of};
 
 use super::coroutine::{Coroutine, Ending, Peers, Progress, Response, Traits};
 use super::merge::is_null;
-use super::{ForwardError, Origin, PendingReply, RETRY_INTERVAL, ReplyOutcome, explain, own_request, scripts};
+use super::{ForwardError, Origin, RETRY_INTERVAL, ReplyOutcome, explain, own_request, scripts};
 use crate::blocking::{Blocked, Requester, WaitEnd, Waited};
 use crate::node::Node;
 use crate::round::plan::owner_of;
 use crate::route;
 use crate::transaction::{with_args, with_request};
-use dcache_commands::{Routing, lookup};
+use dcache_commands::Routing;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
-use dcache_protocol::resp::parse::{Args, Limits, Parser};
+use dcache_protocol::resp::parse::{Limits, Parser};
 use dcache_protocol::resp::reply::Reply;
-use dcache_protocol::resp::value::encode_request;
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::clients::listener_kind::ListenerKind;
 use dcache_state::clients::wire_format::WireFormat;
@@ -103,30 +102,6 @@ pub(crate) fn begin(
     let traits = Traits { request: Some(Arc::clone(&request)), ..Traits::default() };
 
     Coroutine::start(node, origin, traits, async |peers| Attempt { peers, blocked, request }.run().await)
-}
-
-/// Runs `LMPOP` or `ZMPOP` on keys of several nodes, as a `BLMPOP` or `BZMPOP` that never blocks.
-#[cold]
-pub(crate) fn pop_without_blocking(
-    node: &Node,
-    origin: Origin,
-    args: Args<'_>,
-    out: &mut ReplyBuffer,
-) -> Result<Option<PendingReply>, WireError> {
-    let name: &[u8] = if origin.command.name == "lmpop" { b"BLMPOP" } else { b"BZMPOP" };
-    let argv: Vec<&[u8]> = [name, b"0"].into_iter().chain(args.iter().skip(1)).collect();
-    let mut request = Vec::new();
-    encode_request(&argv, &mut request);
-
-    let command = lookup(name).expect("both are commands");
-    match begin(node, Origin { command, ..origin }, None, request.into())? {
-        Progress::Pending(pending_reply) => Ok(Some(pending_reply)),
-        Progress::Replied(reply) => {
-            out.append_as_one(reply);
-            Ok(None)
-        }
-        Progress::Blocked(_) => unreachable!("the request has no waiter"),
-    }
 }
 
 /// Retries the command of a blocked client.

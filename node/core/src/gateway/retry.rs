@@ -10,8 +10,8 @@ use super::admit::admit_and_serve;
 use super::serve::Served;
 use super::split::Split;
 use super::{
-    ForwardError, Fragment, FragmentReply, Origin, PendingReply, RETRY_INTERVAL, ReplyPlan, SubRequest, blocking,
-    merge, own_request, scripts,
+    ForwardError, Fragment, FragmentReply, Origin, PendingReply, RETRY_INTERVAL, ReplyPlan, SubRequest, merge,
+    own_request, scripts,
 };
 use crate::job::EncodedRequest;
 use crate::node::Node;
@@ -19,7 +19,7 @@ use crate::round::tasks::RoundContext;
 use crate::route::{self, Route};
 use crate::transaction::with_args;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_commands::{Flags, Merge, keys_of};
+use dcache_commands::{Merge, keys_of};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::{DID_NOT_RUN, WireError, denies_running};
 use dcache_protocol::namespace::{DATABASES, PINNED};
@@ -86,10 +86,6 @@ impl CompletedReply<'_> {
             Route::Remote(to) => {
                 let takes_long = !self.sub_requests[0].extra_timeout.is_zero();
                 Ok(Some(PendingReply::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))
-            }
-            // The keys no longer have one owner.
-            Route::Sequential if !command.flags.has(Flags::BLOCKING) => {
-                blocking::pop_without_blocking(self.node, origin, args, out)
             }
             _ => {
                 let cx = RoundContext::new(self.node, self.view, worker);

@@ -1,11 +1,10 @@
-//! Atomic requests whose calls are all known in advance: `MSET`, `DEL`, `MGET`, `KEYS`, flushes, and `EXEC` without scripts.
+//! Atomic requests whose calls are all known in advance: `MSET`, `MGET`, `KEYS`, flushes, `EXEC` without scripts and others.
 //!
 //! The first attempt takes its locks on all nodes at once and never waits. After a conflict, the next one visits the
 //! nodes in order and queues for its locks on each, so it meets no further conflict. A transaction runs no call until
 //! it has all of them, or a TTL that it sets on one node could end while it waits on the next.
 //!
-//! A listing, or a read in eventual namespaces, first runs without locks. Its result stands unless one of its slots was
-//! stamped while it ran.
+//! A read first runs without locks. Its result stands unless one of its slots was stamped while it ran.
 
 use super::attempt::Attempt;
 use super::coordinator::{Part, may_be_torn, poll_batches};
@@ -13,7 +12,7 @@ use super::plan::Plan;
 use super::retry::{AbortCause, Retries, check_still_awaited, not_repeated};
 use super::tasks::{RoundContext, Task};
 use crate::job::{Job, JobState};
-use crate::strategy::{Profile, too_large_to_undo};
+use crate::strategy::{Profile, stamps_strong_writes, too_large_to_undo};
 use crate::transaction::{self, with_args};
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_commands::{self as command, Command, Routing};
@@ -198,8 +197,14 @@ impl AtomicRequest {
             };
 
             self.large_replies = None;
-            if let Stage::Round(attempt) = std::mem::replace(&mut self.stage, Stage::Waiting) {
-                attempt.round.detach(cx);
+            match std::mem::replace(&mut self.stage, Stage::Waiting) {
+                Stage::Round(attempt) => attempt.round.detach(cx),
+                // The write that the read has met may have ended, so its first round need not queue.
+                _ if matches!(result, Err(AbortCause::Conflict)) => {
+                    self.may_read_unlocked = false;
+                    continue;
+                }
+                _ => {}
             }
 
             let result = match result {
@@ -220,7 +225,6 @@ impl AtomicRequest {
                 return Err(not_repeated());
             }
 
-            self.may_read_unlocked &= abort_cause != AbortCause::Conflict;
             self.may_undo &= abort_cause != AbortCause::CannotUndo;
             self.retries.note(cx, abort_cause)?;
         }
@@ -237,7 +241,10 @@ impl Task for AtomicRequest {
 
 /// Returns whether a read may be tried without locks.
 fn needs_no_locks(cx: &RoundContext<'_>, profile: &Profile) -> bool {
-    profile.strong.is_none() && (!profile.covers_nodes || cx.view.metadata.level >= ONE_SERVER)
+    match profile.strong {
+        Some(_) => stamps_strong_writes(cx.view),
+        None => !profile.covers_nodes || cx.view.metadata.level >= ONE_SERVER,
+    }
 }
 
 /// Returns the reply of a round or the reason why it has none, once that is known.

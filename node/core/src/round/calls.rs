@@ -442,9 +442,7 @@ fn last_write(cx: &RoundContext<'_>, calls: &Calls, call: &ParsedCall) -> Option
     };
 
     if call.command.lists_keys() {
-        let count = view.metadata.partitions;
-        let mut own = (0..count).map(PartitionId).filter(|partition| view.is_mine(partition.slots(count).first));
-        let are_stamped = own.all(|partition| is_stamped(partition, &|| replication.has_strong()));
+        let are_stamped = view.own_partitions().all(|partition| is_stamped(partition, &|| replication.has_strong()));
 
         return if are_stamped { replication.stamps.newest() } else { Some(now) };
     }

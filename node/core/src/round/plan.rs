@@ -2,10 +2,11 @@
 
 use super::coordinator::Part;
 use super::tasks::RoundContext;
+use crate::gateway::blocking::{Share, join_streams, shares_of};
 use crate::gateway::merge;
 use crate::node::Node;
 use crate::route::{self, Route};
-use crate::transaction::with_call;
+use crate::transaction::{with_args, with_call};
 use dcache_commands::{Command, Gather, Merge, Routing, keys_of};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
@@ -36,6 +37,8 @@ enum Sources {
     One(NodeId),
     /// Each node has the keys at these positions.
     Split(Merge, Vec<(NodeId, Vec<usize>)>),
+    /// Each node has some of the streams in this encoded `XREAD`.
+    Streams(Vec<u8>, Vec<Share>),
     All(Gather, Vec<NodeId>),
 }
 
@@ -155,6 +158,13 @@ impl Plan {
                 }
                 Sources::Split(merge, groups)
             }
+            _ if command.name == "xread" && command.first_key(args).is_some() => {
+                let shares = shares_of(view, database, command, args)?;
+                for share in &shares {
+                    call(share.owner, &share.request(command, args));
+                }
+                Sources::Streams(request.to_vec(), shares)
+            }
             (_, implied) => {
                 let slots = implied.into_iter().chain(keys_of(command, args).map(|key| view.slot_in(database, key)));
                 let mut owners = slots.map(|slot| owner_of(view, slot));
@@ -242,6 +252,11 @@ impl Plan {
                 let replies = unread.take_each(groups.iter().map(|(owner, _)| *owner))?;
                 let fragments: Vec<_> = groups.iter().map(|(_, places)| &places[..]).zip(replies).collect();
                 merge::merged(*rule, &fragments, version, out).ok()?;
+            }
+            Sources::Streams(request, shares) => {
+                let replies = unread.take_each(shares.iter().map(|share| share.owner))?;
+                let replies: Vec<_> = shares.iter().zip(replies).collect();
+                with_args(request, |args| join_streams(command, args, &replies, version, out))?.ok()?;
             }
             Sources::All(rule, owners) => {
                 let replies = unread.take_each(owners.iter().copied())?;

@@ -13,13 +13,18 @@ use dcache_commands::{Command, Flags, Routing};
 use dcache_engine::Kind;
 use dcache_keyspace::stream::read::has_block_option;
 use dcache_protocol::error::WireError;
+use dcache_protocol::resp::parse::Args;
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::monitoring::stats::CommandOutcome;
 
-/// Returns whether `command` can block its client on keys.
-pub(super) fn may_wait(command: &Command) -> bool {
+/// Returns whether a request can block its client on keys. A read of several nodes' streams that cannot is an atomic request.
+#[inline]
+pub(super) fn may_wait(command: &Command, args: Args<'_>, route: Route<'_>) -> bool {
+    let is_atomic = || route == Route::Sequential && reads_streams(command) && !has_block_option(args);
+
     command.flags.has(Flags::BLOCKING)
         && matches!(command.routing, Routing::Single | Routing::SameSlot | Routing::Sequential)
+        && !is_atomic()
 }
 
 impl Request<'_> {

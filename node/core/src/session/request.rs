@@ -137,7 +137,7 @@ impl Request<'_> {
         };
 
         state.note_writes(self.node, self.view, command, self.args, target);
-        if blocking::may_wait(command) {
+        if blocking::may_wait(command, self.args, route) {
             return self.run_or_wait(command, route, state, out);
         }
 
@@ -251,7 +251,7 @@ impl Request<'_> {
                 Ok(Some(self.job(command, state).with_barrier(Duration::ZERO)))
             }
             Route::Remote(node) => Ok(Some(PendingReply::whole(self.origin(command, state), node, self.args))),
-            Route::Split(_) => Ok(Some(self.job(command, state))),
+            Route::Split(_) | Route::Sequential => Ok(Some(self.job(command, state))),
             Route::Everywhere(gather) if gateway::is_atomic(self.view, command, gather) => {
                 Ok(Some(self.job(command, state)))
             }
@@ -265,9 +265,6 @@ impl Request<'_> {
                     }
                     _ => Some(self.job(command, state)),
                 })
-            }
-            Route::Sequential => {
-                gateway::blocking::pop_without_blocking(self.node, self.origin(command, state), self.args, out)
             }
         }
     }

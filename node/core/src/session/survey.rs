@@ -11,9 +11,8 @@ use crate::node::Node;
 use crate::round::pipeline::{BYTES_MAX, Needs};
 use crate::round::plan::owner_of;
 use crate::script::run::cached_script_of;
-use crate::strategy::{Profile, is_strong};
+use crate::strategy::{Profile, is_strong, stamps_strong_writes};
 use dcache_commands::{Categories, Command, InternalFlags, Routing, keys_of};
-use dcache_protocol::level::ONE_SERVER;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{NodeId, Slot};
 use dcache_state::access::AccessChecks;
@@ -111,9 +110,7 @@ impl Session {
         {
             survey.units.push(unit);
         }
-        // Only a replicated partition stamps its strong writes, and only from this level.
-        let has_stamps = common.view.has_replicas() && common.view.metadata.level >= ONE_SERVER;
-        survey.into_way(has_stamps && self.pipelining.locked_runs == 0)
+        survey.into_way(stamps_strong_writes(common.view) && self.pipelining.locked_runs == 0)
     }
 }
 

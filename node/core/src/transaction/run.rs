@@ -273,9 +273,7 @@ impl LocalTransaction<'_> {
             return true;
         }
 
-        let count = self.view.metadata.partitions;
-        let mut own = (0..count).map(PartitionId).filter(|partition| self.view.is_mine(partition.slots(count).first));
-        own.all(|partition| self.node.replication().is_open(partition))
+        self.view.own_partitions().all(|partition| self.node.replication().is_open(partition))
     }
 
     /// Returns the error of the first request that would be rejected for lack of memory. As in Redis, this rejects the

@@ -84,11 +84,12 @@ impl Share {
     }
 }
 
-/// Appends one reply with the streams of all `replies`, in the order of the request's keys.
+/// Appends one reply with the streams of all `replies`, in the order of the request's keys. That is the first error,
+/// if there is one, or a null if no stream has entries.
 pub(crate) fn join_streams(
     command: &'static Command,
     args: Args<'_>,
-    replies: &[(&Share, Vec<u8>)],
+    replies: &[(&Share, impl AsRef<[u8]>)],
     version: Version,
     out: &mut Vec<u8>,
 ) -> Result<(), WireError> {
@@ -96,6 +97,15 @@ pub(crate) fn join_streams(
 
     let mut streams = Vec::new();
     for (share, reply) in replies {
+        let reply = reply.as_ref();
+        if reply.starts_with(b"-") {
+            out.extend_from_slice(reply);
+            return Ok(());
+        }
+        if matches!(reply, b"*-1\r\n" | b"_\r\n") {
+            continue;
+        }
+
         let (count, header) =
             read_length(reply, if version == Version::Resp3 { b'%' } else { b'*' }).ok_or_else(malformed)?;
         let mut rest = &reply[header..];
@@ -112,6 +122,7 @@ pub(crate) fn join_streams(
 
     let mut reply = Reply::new(out, version);
     match version {
+        _ if streams.is_empty() => reply.null_array(),
         Version::Resp2 => reply.array(streams.len()),
         Version::Resp3 => reply.map(streams.len()),
     }

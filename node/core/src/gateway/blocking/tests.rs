@@ -4,6 +4,8 @@ use super::*;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, held_by, id, key_of};
 use dcache_notifications::BlockedClients;
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{Epoch, NodeState};
 use std::sync::Arc;
 

@@ -87,7 +87,7 @@ fn cross_node_reply_waits_only_for_own_commits() {
     let other = format!("{{{here}}}2");
     for (requests, replies) in [
         ([format!("SET {other} v"), format!("SINTERSTORE {here} {here} {there}")], &["$-1|", ":-2|"][..]),
-        ([format!("XADD {other} * f v"), format!("XREAD STREAMS {other} {there} 0 0")], &["*-1|"]),
+        ([format!("XADD {other} * f v"), format!("XREAD BLOCK 0 STREAMS {other} {there} 0 0")], &["*-1|"]),
     ] {
         let mut session = Session::new(
             &node,

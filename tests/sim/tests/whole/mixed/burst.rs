@@ -201,11 +201,10 @@ impl Driver {
             unit.commands.iter().all(|command| match &*command[0] {
                 // Even a scan that ends in one page promises only the keys that were present throughout.
                 "SCAN" => unit.form != Form::Command,
-                "XREAD" | "LMPOP" | "ZMPOP" => !is_split,
                 // A `get` looks up each key separately.
                 "get" => command.len() == 2,
-                // They can see the later of two separate writes without the earlier.
-                "MGET" | "EXISTS" | "TOUCH" => !(is_split && is_eventual && writers > 1),
+                // In eventual namespaces, they can see the later of two separate writes without the earlier.
+                "MGET" | "EXISTS" | "TOUCH" | "XREAD" | "KEYS" | "DBSIZE" => !(is_split && is_eventual && writers > 1),
                 _ => true,
             })
         })

@@ -84,20 +84,20 @@ impl Driver {
                 self.check_finished(&waiter)?;
             } else {
                 blocked.push(waiter);
-                self.serve_ready(&mut blocked, arrival)?;
+                self.serve_ready(&mut blocked, arrival, &[])?;
             }
         }
 
-        for write in &writes {
+        for (at, write) in writes.iter().enumerate() {
             self.check_finished(write)?;
-            self.serve_ready(&mut blocked, write.span)?;
+            self.serve_ready(&mut blocked, write.span, &writes[at + 1..])?;
         }
 
         blocked.iter().try_for_each(|waiter| self.check_finished(waiter))
     }
 
-    /// Checks and removes the waiters that find data during `span`, oldest first.
-    fn serve_ready(&mut self, blocked: &mut Vec<Finished<'_>>, span: Span) -> Checked {
+    /// Checks and removes the waiters that find data during `span`, oldest first. The `later` units follow.
+    fn serve_ready(&mut self, blocked: &mut Vec<Finished<'_>>, span: Span, later: &[Finished<'_>]) -> Checked {
         let mut at = 0;
         while let Some(waiter) = blocked.get(at) {
             let permits = self.permits();
@@ -106,6 +106,9 @@ impl Driver {
             match self.oracle.finds_data(waiter.unit, context) {
                 Some(true) => {
                     let waiter = blocked.remove(at);
+                    if self.may_overtake_move(&waiter, blocked, later) {
+                        self.oracle.give_up();
+                    }
                     self.check_finished(&Finished { span, ..waiter })?;
 
                     // A move may have made an older waiter ready.
@@ -119,6 +122,23 @@ impl Driver {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether `waiter` is a move, and one of the `later` units may have used its destination first. Only the source
+    /// is held for it ("Blocking commands" in `clients.md`), and other `blocked` clients may pass the element on.
+    fn may_overtake_move(&self, waiter: &Finished<'_>, blocked: &[Finished<'_>], later: &[Finished<'_>]) -> bool {
+        let command = &waiter.unit.commands[0];
+        if self.world.layout.nodes == 1 || !matches!(&*command[0], "BLMOVE" | "BRPOPLPUSH") {
+            return false;
+        }
+
+        let uses = |unit: &Unit, name: &str| unit.keys.iter().any(|key| self.workload.keys[*key].name == name);
+        let next = blocked.iter().filter(|other| uses(other.unit, &command[2]));
+        let is_affected =
+            |unit: &Unit| uses(unit, &command[2]) || next.clone().any(|other| !other.unit.keys.is_disjoint(&unit.keys));
+
+        let mut early = later.iter().filter(|write| write.span.start <= waiter.span.end);
+        early.any(|write| is_affected(write.unit) && !uses(write.unit, &command[1]))
     }
 
     fn check_finished(&mut self, Finished { client, unit, outcome, span }: &Finished<'_>) -> Checked {
