@@ -2,16 +2,9 @@
 //!
 //! Parsing is in [`crate::session`], and forwarding to the key's owner is in [`crate::gateway`].
 //!
-//! Items are ordinary strings in database 0, so memcached and Redis clients can read each other's values. The item
-//! metadata that memcached needs is stored in a second entry, and only if it differs from the default:
-//!
-//! ```text
-//! database 0   key ─► value                                 visible to every client
-//! database 16  key ─► flags · CAS ID · state · value hash   only for non-zero flags, a special state or a stored CAS ID
-//! ```
-//!
-//! Both entries are in the same slot and change under one lock, and the metadata is evicted last. It includes a hash of
-//! its value, so it reverts to the default if a Redis client changes the value.
+//! Items are ordinary strings in database 0, so memcached and Redis clients can read each other's values. The client
+//! flags, the CAS ID and the state are part of the entry ([`ItemMeta`]). Every write here stores a new ID, and a Redis
+//! client's write drops all three. Such a string has the flags 0 and matches no ID, until a client asks for one.
 //!
 //! The `W` and `Z` flags, which select the client that recomputes a value, use the same leases as Redis clients
 //! ([`Guard::lease`](dcache_engine::Guard::lease)). If the lease holder does not store a value in time, the lease
@@ -19,7 +12,6 @@
 //!
 //! ```text
 //! memcached/binary    the opcodes and responses of the binary protocol
-//! memcached/cas       CAS IDs
 //! memcached/meta      the meta commands
 //! memcached/options   the flags of meta commands
 //! memcached/stats     `stats` and its subcommands, from the counters in `monitoring/memcached`
@@ -30,7 +22,6 @@
 //! class.
 
 pub(crate) mod binary;
-mod cas;
 pub(crate) mod dump;
 mod meta;
 mod options;
@@ -39,12 +30,11 @@ pub(crate) mod stats;
 use crate::handlers::CommandContext;
 use crate::node::Node;
 use dcache_commands::{self as command, Categories, Command, Dispatch, Find, Flags, Handler, KeySpec, Routing};
-use dcache_engine::{Guard, NamespaceId, ValueRef};
+use dcache_engine::{Guard, ITEM_BYTES, ItemMeta, Kind, NamespaceId, ValueRef};
 use dcache_keyspace::events::EventClass;
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{refused, string_of};
 use dcache_protocol::error::WireError;
-use dcache_protocol::namespace::NOTES_DATABASE;
 use dcache_protocol::resp::reply::push_integer;
 use dcache_state::monitoring::memcached::{DetailOp, MemcachedCounter};
 use dcache_state::view::View;
@@ -71,42 +61,10 @@ pub(crate) const VALUE_BYTES_MAX: usize = dcache_commands::string::STRING_BYTES_
 /// Largest `exptime` that is treated as a TTL in seconds. Larger values are Unix timestamps.
 pub(crate) const RELATIVE_SECONDS_MAX: i64 = 60 * 60 * 24 * 30;
 
-const _: () = assert!(NOTES_DATABASE == dcache_engine::ATTACHED_DATABASE, "metadata must outlive its value");
-
-const NOTE_BYTES: usize = 4 + 8 + 1 + 8;
+/// State flag for a value that has been invalidated, but is still served.
 const STALE: u8 = 1;
 /// State flag for an empty placeholder value that a client is about to fill.
 const AWAITED: u8 = 2;
-
-/// The memcached metadata of an item: client flags, CAS ID and state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ItemMeta {
-    flags: u32,
-    id: u64,
-    state: u8,
-}
-
-impl ItemMeta {
-    /// The metadata that needs no entry. Its CAS ID stands for the default one.
-    const PLAIN: ItemMeta = ItemMeta { flags: 0, id: 0, state: 0 };
-
-    fn encode(&self, value: &[u8]) -> [u8; NOTE_BYTES] {
-        let mut bytes = [0; NOTE_BYTES];
-        bytes[..4].copy_from_slice(&self.flags.to_le_bytes());
-        bytes[4..12].copy_from_slice(&self.id.to_le_bytes());
-        bytes[12] = self.state;
-        bytes[13..].copy_from_slice(&cas::value_hash(value).to_le_bytes());
-        bytes
-    }
-
-    /// Decodes stored metadata. Returns `None` if it is malformed or was written for a different value.
-    fn decode(bytes: &[u8], value: &[u8]) -> Option<ItemMeta> {
-        let bytes: &[u8; NOTE_BYTES] = bytes.try_into().ok()?;
-        let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|index| bytes[at + index]));
-        let flags = u32::from_le_bytes(std::array::from_fn(|index| bytes[index]));
-        (number(13) == cas::value_hash(value)).then(|| ItemMeta { flags, id: number(4), state: bytes[12] })
-    }
-}
 
 /// Command descriptors outside the command table: for memcached's reads, for writes that store data, and for other
 /// writes. They are used for routing, consistency checks and stats. They share the counters of `GET` and `SET`.
@@ -213,8 +171,6 @@ struct Item<'a> {
     context: dcache_keyspace::Context<'a>,
     node: &'a Node,
     view: &'a View,
-    /// The routing table, if any namespace allows replica reads.
-    replica_view: Option<&'a View>,
     key: &'a [u8],
     namespace: NamespaceId,
 }
@@ -233,7 +189,7 @@ enum Lookup {
 struct FoundItem<'a> {
     value: Cow<'a, [u8]>,
     expires_at_ms: Option<u64>,
-    note: ItemMeta,
+    meta: ItemMeta,
     idle_seconds: u64,
     is_used: bool,
     bytes: u64,
@@ -243,11 +199,10 @@ impl<'a> Item<'a> {
     fn new(context: &'a mut CommandContext<'_>) -> Item<'a> {
         let node = context.node;
         let view = context.view;
-        let replica_view = context.node.replication().allows_replica_reads().then_some(context.view);
         let context = context.keys();
         let key = context.arg(1);
         let namespace = context.namespace_of(key);
-        Item { context, node, view, replica_view, key, namespace }
+        Item { context, node, view, key, namespace }
     }
 
     fn arg(&self, index: usize) -> &'a [u8] {
@@ -304,21 +259,7 @@ impl<'a> Item<'a> {
     }
 
     fn reserve_and_lock(&self, value_bytes: usize) -> MemcachedResult<Guard<'a>> {
-        // Also reserve space for a metadata entry, which has its own copy of the key.
-        let reserve = value_bytes + self.key.len() + NOTE_BYTES + dcache_engine::ENTRY_OVERHEAD as usize;
-        Ok(self.context.reserve_and_lock(self.key, self.namespace, reserve)?)
-    }
-
-    fn note_at(&self, guard: &mut Guard<'_>, value: &[u8]) -> ItemMeta {
-        let note = self.stored_note(guard).and_then(|bytes| ItemMeta::decode(&bytes, value));
-        note.unwrap_or(ItemMeta::PLAIN)
-    }
-
-    /// Returns the encoded metadata, which may belong to an earlier value.
-    fn stored_note(&self, guard: &mut Guard<'_>) -> Option<[u8; NOTE_BYTES]> {
-        // The metadata may have expired along with a stale value, so include expired entries.
-        let entry = guard.peek_held(NOTES_DATABASE, self.key, self.context.now_ms)?;
-        entry.value().as_string()?.try_into().ok()
+        Ok(self.context.reserve_and_lock(self.key, self.namespace, value_bytes + ITEM_BYTES)?)
     }
 
     fn count(&self, what: MemcachedCounter) {
@@ -373,48 +314,28 @@ impl<'a> Item<'a> {
         let value = value.to_vec();
         let expires_at_ms = entry.expires_at_ms();
         let bytes = entry.charged_bytes();
-        let note = self.note_at(guard, &value);
-        Ok(Some(FoundItem { value: value.into(), expires_at_ms, note, idle_seconds, is_used, bytes }))
+        let meta = entry.tags().item().unwrap_or_default();
+        Ok(Some(FoundItem { value: value.into(), expires_at_ms, meta, idle_seconds, is_used, bytes }))
     }
 
-    /// Stores a value and its metadata. If the expiry time has already passed, both are removed instead.
+    /// Stores a value and its metadata. If the expiry time has already passed, the key is removed instead.
     fn put(
         &self,
         guard: &mut Guard<'_>,
         value: &[u8],
-        note: ItemMeta,
+        meta: ItemMeta,
         expires_at_ms: Option<u64>,
         event: &'static str,
     ) -> MemcachedResult {
-        let now_ms = self.context.now_ms;
-        let needs_note = note != ItemMeta::PLAIN && expires_at_ms.is_none_or(|at| at > now_ms);
-        let put_note = |guard: &mut Guard<'_>| {
-            let bytes = note.encode(value);
-            guard
-                .set(NOTES_DATABASE, self.key, ValueRef::String(&bytes), expires_at_ms, self.namespace, now_ms)
-                .map_err(refused)
-        };
-        // A replica applies the two entries one at a time, and would serve a value without metadata as having no flags.
-        let is_note_first = needs_note
-            && self.replica_view.is_some_and(|view| view.namespace(self.namespace).reads_in_zone())
-            && guard.peek_held(NOTES_DATABASE, self.key, now_ms).is_none();
-        if is_note_first {
-            put_note(guard)?;
-        }
+        guard.describe((0, self.key), self.namespace, meta, self.context.now_ms);
         self.context.put(guard, self.key, ValueRef::String(value), expires_at_ms, self.namespace)?;
         self.count(MemcachedCounter::ItemsStored);
         self.context.notify(EventClass::STRING, event, self.key);
-        if !needs_note {
-            guard.remove(NOTES_DATABASE, self.key, now_ms).map_err(refused)?;
-        } else if !is_note_first {
-            put_note(guard)?;
-        }
         Ok(())
     }
 
     fn remove(&self, guard: &mut Guard<'_>) -> MemcachedResult<bool> {
         let is_gone = self.context.remove(guard, self.key)?;
-        guard.remove(NOTES_DATABASE, self.key, self.context.now_ms).map_err(refused)?;
         if is_gone {
             self.context.notify(EventClass::GENERIC, "del", self.key);
         }
@@ -426,10 +347,6 @@ impl<'a> Item<'a> {
         self.context.expire(guard, self.key, expires_at_ms)?;
         let event = self.context.event_of_expiry(expires_at_ms, "expire");
         self.context.notify(EventClass::GENERIC, event, self.key);
-        if guard.peek(NOTES_DATABASE, self.key, self.context.now_ms).is_some() {
-            let set = guard.set_expiry(NOTES_DATABASE, self.key, expires_at_ms, self.context.now_ms);
-            set.map_err(refused)?;
-        }
         Ok(())
     }
 
@@ -441,37 +358,27 @@ impl<'a> Item<'a> {
         Ok(())
     }
 
-    /// Returns the metadata for a newly written value. It needs no entry unless it has flags, or a client may hold the
-    /// key's CAS ID.
-    fn fresh(&self, flags: u32) -> ItemMeta {
-        if flags == 0 && !self.node.cas_ids.may_be_revealed(self.hash()) { ItemMeta::PLAIN } else { self.unique(flags) }
+    /// Returns the metadata for a newly written value. `id` is the CAS ID that the client has chosen, if any.
+    fn fresh(&self, flags: u32, id: Option<u64>) -> ItemMeta {
+        ItemMeta { flags, id: id.unwrap_or_else(|| self.node.cas_ids.next(&self.context)), state: 0 }
     }
 
-    /// Returns metadata with a new CAS ID, which stays valid if the primary changes.
-    fn unique(&self, flags: u32) -> ItemMeta {
-        ItemMeta { flags, id: self.node.cas_ids.next(&self.context), state: 0 }
-    }
-
-    fn hash(&self) -> u64 {
-        self.context.place_of(self.key).hash
-    }
-
-    /// Returns the CAS ID of an item.
-    fn id_of(&self, note: ItemMeta, value: &[u8]) -> u64 {
-        match note.id {
-            0 => cas::default_id(self.node, self.view, self.context.slot_of(self.key), value),
-            id => id,
+    /// Gives a CAS ID to a string that has none, because the client is about to read it.
+    fn assign_id(&self, guard: &mut Guard<'_>) -> MemcachedResult {
+        let now_ms = self.context.now_ms;
+        let Some(entry) = guard.peek_held(0, self.key, now_ms) else { return Ok(()) };
+        let meta = entry.tags().item().unwrap_or_default();
+        if meta.id != 0 || entry.kind_and_bytes().0 != Kind::String {
+            return Ok(());
         }
-    }
 
-    /// Returns whether `wanted` is not the CAS ID of an item.
-    fn is_outdated(&self, wanted: u64, found: &FoundItem<'_>) -> bool {
-        wanted != self.id_of(found.note, &found.value)
-    }
+        // A replica leaves the read to the primary.
+        if !self.view.is_mine(self.context.slot_of(self.key)) {
+            return Err(WireError::NotServing.into());
+        }
 
-    /// Records that the client is about to get the key's CAS ID. The caller must hold the lock, or take it next.
-    fn reveal_id(&self) {
-        self.node.cas_ids.reveal(self.hash());
+        let meta = ItemMeta { id: self.node.cas_ids.next(&self.context), ..meta };
+        Ok(guard.set_item(0, self.key, Some(meta), now_ms).map_err(refused)?)
     }
 
     fn get(&mut self, shows_id: bool, expiry: Option<&[u8]>) -> MemcachedResult {
@@ -494,9 +401,11 @@ impl<'a> Item<'a> {
 
     /// Reads the item, and appends its `VALUE` line and its data. Returns `false` if it is missing.
     fn write_item(&mut self, guard: &mut Guard<'_>, shows_id: bool) -> MemcachedResult<bool> {
-        let stored_note = self.stored_note(guard);
         // Peek as of time 0, because the read removes an expired entry.
         let expires_at_ms = guard.peek(0, self.key, 0).and_then(|entry| entry.expires_at_ms());
+        if shows_id {
+            self.assign_id(guard)?;
+        }
 
         let Some(entry) = self.context.read(guard, self.key, self.namespace) else {
             if expires_at_ms.is_some_and(|at| at <= self.context.now_ms) {
@@ -505,14 +414,7 @@ impl<'a> Item<'a> {
             return Ok(false);
         };
         let value = string_of(entry.value()).map_err(|_| MemcachedError::Client(NOT_A_STRING))?;
-        let note = stored_note.and_then(|bytes| ItemMeta::decode(&bytes, value));
-        let flags = note.map_or(0, |note| note.flags);
-
-        let is_replica = || self.replica_view.is_some_and(|view| !view.is_mine(view.slot_in(0, self.key)));
-        if flags == 0 && stored_note.is_some() && is_replica() {
-            // The metadata may be for another value, because this replica has applied only half of a write.
-            return Err(WireError::NotServing.into());
-        }
+        let ItemMeta { flags, id, .. } = entry.tags().item().unwrap_or_default();
 
         let mut numbers = Vec::with_capacity(48);
         for number in [flags.into(), value.len() as i64] {
@@ -520,8 +422,6 @@ impl<'a> Item<'a> {
             push_integer(number, &mut numbers);
         }
         if shows_id {
-            self.reveal_id();
-            let id = self.id_of(note.unwrap_or(ItemMeta::PLAIN), value);
             numbers.extend_from_slice(format!(" {id}").as_bytes());
         }
 
@@ -571,8 +471,8 @@ impl<'a> Item<'a> {
             b"append" | b"prepend" => match self.find(&mut guard, false)? {
                 Some(found) => {
                     let value = joined(verb == b"append", &found.value, data)?;
-                    let note = self.fresh(found.note.flags);
-                    self.put(&mut guard, &value, note, found.expires_at_ms, "append")?;
+                    let meta = self.fresh(found.meta.flags, None);
+                    self.put(&mut guard, &value, meta, found.expires_at_ms, "append")?;
                     "STORED\r\n"
                 }
                 None => "NOT_STORED\r\n",
@@ -590,9 +490,7 @@ impl<'a> Item<'a> {
 
                     match checked_ms {
                         Some(expires_at_ms) => {
-                            // `add` takes locks, whose holders must be able to release them after a failover.
-                            let note = if verb == b"add" { self.unique(flags) } else { self.fresh(flags) };
-                            self.put(&mut guard, data, note, expires_at_ms, "set")?;
+                            self.put(&mut guard, data, self.fresh(flags, None), expires_at_ms, "set")?;
                             "STORED\r\n"
                         }
                         None => "NOT_STORED\r\n",
@@ -612,7 +510,7 @@ impl<'a> Item<'a> {
         let Some(wanted) = wanted else { return Ok(None) };
         let (what, reply) = match self.find(guard, false)? {
             None => (MemcachedCounter::CasMisses, Some("NOT_FOUND\r\n")),
-            Some(found) if self.is_outdated(wanted, &found) => (MemcachedCounter::CasBadValues, Some("EXISTS\r\n")),
+            Some(found) if found.is_outdated(wanted) => (MemcachedCounter::CasBadValues, Some("EXISTS\r\n")),
             Some(_) => (MemcachedCounter::CasHits, None),
         };
         self.count(what);
@@ -631,8 +529,8 @@ impl<'a> Item<'a> {
             return Ok(());
         };
         let text = sum(&found.value, by, is_less)?;
-        let note = self.fresh(found.note.flags);
-        self.put(&mut guard, text.as_bytes(), note, found.expires_at_ms, "incrby")?;
+        let meta = self.fresh(found.meta.flags, None);
+        self.put(&mut guard, text.as_bytes(), meta, found.expires_at_ms, "incrby")?;
         drop(guard);
         self.write_line(text + "\r\n");
         Ok(())
@@ -643,11 +541,11 @@ impl<'a> Item<'a> {
         let mut guard = self.lock();
         let is_there = self.is_there(&mut guard);
         // A binary response includes the flags and the CAS ID.
-        let shows_note = is_there && self.arg(1) == FROM_BINARY.as_bytes();
-        let found = if shows_note { self.find(&mut guard, false).unwrap_or(None) } else { None };
-        if shows_note {
-            self.reveal_id();
+        let shows_meta = is_there && self.arg(1) == FROM_BINARY.as_bytes();
+        if shows_meta {
+            self.assign_id(&mut guard)?;
         }
+        let found = if shows_meta { self.find(&mut guard, false).unwrap_or(None) } else { None };
         if is_there {
             self.set_expiry(&mut guard, expires_at_ms)?;
         } else {
@@ -656,9 +554,7 @@ impl<'a> Item<'a> {
         drop(guard);
         self.count(if is_there { MemcachedCounter::TouchHits } else { MemcachedCounter::TouchMisses });
         match found {
-            Some(FoundItem { note, value, .. }) => {
-                self.write_line(format!("TOUCHED f{} c{}\r\n", note.flags, self.id_of(note, &value)))
-            }
+            Some(FoundItem { meta, .. }) => self.write_line(format!("TOUCHED f{} c{}\r\n", meta.flags, meta.id)),
             None => self.write_line(if is_there { "TOUCHED\r\n" } else { "NOT_FOUND\r\n" }),
         }
         Ok(())
@@ -677,8 +573,13 @@ impl<'a> Item<'a> {
 
 impl<'a> FoundItem<'a> {
     /// Builds the lookup result for an item that has just been written.
-    fn stored(value: Cow<'a, [u8]>, expires_at_ms: Option<u64>, note: ItemMeta) -> FoundItem<'a> {
-        FoundItem { value, expires_at_ms, note, idle_seconds: 0, is_used: false, bytes: 0 }
+    fn stored(value: Cow<'a, [u8]>, expires_at_ms: Option<u64>, meta: ItemMeta) -> FoundItem<'a> {
+        FoundItem { value, expires_at_ms, meta, idle_seconds: 0, is_used: false, bytes: 0 }
+    }
+
+    /// Returns whether `wanted` is not the item's CAS ID.
+    fn is_outdated(&self, wanted: u64) -> bool {
+        self.meta.id == 0 || wanted != self.meta.id
     }
 }
 

@@ -48,7 +48,7 @@ pub struct Guard<'a> {
 /// The tags to attach to values written through the guard.
 #[derive(Debug)]
 enum Tagging {
-    /// Keep the key's current tags.
+    /// Keep the key's current tags, but not its memcached metadata.
     Kept,
     /// Use these tags, encoded as described in `tags.rs`.
     As(Vec<u8>),
@@ -117,7 +117,7 @@ impl<'a> EntryRef<'a> {
         Some(self.layout.expires_at_ms(self.bytes)).filter(|at| *at != NEVER)
     }
 
-    /// Returns the entry's stored tags and invalidation time.
+    /// Returns the entry's stored tags, invalidation time and memcached metadata.
     pub fn tags(&self) -> Tags<'a> {
         self.layout.tags(self.bytes)
     }

@@ -34,7 +34,7 @@ mod unsettled;
 pub use merge::{KnownInvalidations, MergeOptions, Merged};
 pub use saved::SavedEntry;
 
-use crate::tags::{KeyHash, LOGICAL_TIME_END, TagHash, Tags, encode};
+use crate::tags::{KeyHash, LOGICAL_TIME_END, TagHash, Tags, encode, with_item};
 use archive::Archive;
 use parking_lot::{Mutex, RwLock};
 use prefixes::PrefixRecords;
@@ -500,7 +500,7 @@ impl Invalidations {
             Some(logical_time)
                 if logical_time < floor && self.verdict_since(logical_time, tags, &[]) == Validity::Lives =>
             {
-                encode(floor, tags.hashes())
+                with_item(encode(floor, tags.hashes()), tags.item())
             }
             _ => tags.bytes().to_vec(),
         }
@@ -509,20 +509,20 @@ impl Invalidations {
     /// Like [`Invalidations::admit`], but with the entry's key. Removes an invalidation time that this node does not
     /// need, and advances one that the sweeper would have advanced.
     pub(crate) fn admit_key(&self, database: u16, key: &[u8], tags: Tags<'_>, named: &[TagHash]) -> Vec<u8> {
-        let Some(logical_time) = tags.logical_time() else { return Vec::new() };
+        let Some(logical_time) = tags.logical_time() else { return tags.bytes().to_vec() };
         let by_prefixes =
             |tags| if self.has_prefixes() { self.verdict_of_prefixes(database, key, tags) } else { Validity::Lives };
 
         if tags.hashes().len() + named.len() == 0 {
             let is_needed = logical_time > self.newest_retired() || by_prefixes(Tags::NONE) != Validity::Lives;
-            return if is_needed { tags.bytes().to_vec() } else { Vec::new() };
+            return if is_needed { tags.bytes().to_vec() } else { with_item(Vec::new(), tags.item()) };
         }
 
         let least = self.floor.load(Acquire).max(self.renewed_to.load(Acquire));
         if logical_time < least
             && self.verdict_since(logical_time, tags, named).max(by_prefixes(tags)) == Validity::Lives
         {
-            return encode(least, tags.hashes());
+            return with_item(encode(least, tags.hashes()), tags.item());
         }
         tags.bytes().to_vec()
     }

@@ -17,7 +17,9 @@
 //! filler:  shape 0x03: one byte;  shape 0x07: the next 4 bytes hold its total length
 //! ```
 //!
-//! With a key and value of up to 255 bytes each, the header takes 7 bytes, or 13 with an expiry. Two tags add 16 more.
+//! With a key and value of up to 255 bytes each, the header takes 7 bytes, or 13 with an expiry. Two tags add 16 more,
+//! and so does the metadata of a memcached item, which is stored with the tags.
+//!
 //! Integers are little-endian. Other metadata is not stored here: the slot is computed from the key, the namespace
 //! belongs to the segment, and the access counter is in the hash table. Entries in the 63 slots that pinned keys can
 //! use record their slot in the database field.
@@ -35,7 +37,7 @@ pub const TICK_MS: u64 = 1;
 /// Maximum size of a header's numeric fields, in bytes.
 const NUMBERS_MAX: usize = 1 + 7 + 4 + 4 + 2 + 8;
 
-/// Maximum size of a header, excluding the tag hashes.
+/// Maximum size of a header, excluding the tag hashes and a memcached item's metadata.
 pub const HEADER_MAX: usize = NUMBERS_MAX + tags::HEAD_BYTES;
 
 /// The expiry time of an entry that does not expire.
@@ -52,7 +54,7 @@ const DEAD: u8 = 1 << 5;
 const HAS_DATABASE: u8 = 1 << 6;
 const IS_COLLECTION: u8 = 1 << 7;
 
-/// Flag in the database field: the entry has an invalidation time and tags.
+/// Flag in the database field: the entry has [`Tags`].
 const HAS_TAGS: u16 = 1 << 15;
 
 /// The bits of the database field that hold the entry's slot divided by 257, or 0 if the slot is computed from the key.
@@ -426,7 +428,7 @@ impl Layout {
         u16::from_le_bytes([bytes[at], bytes[at + 1]])
     }
 
-    /// Returns whether the entry has an invalidation time, with or without tags.
+    /// Returns whether the entry has an invalidation time or a memcached item's metadata.
     #[inline]
     pub fn has_tags(&self) -> bool {
         self.has_tags

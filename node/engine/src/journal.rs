@@ -46,7 +46,7 @@ pub enum EntryChange<'a> {
         class: Option<Class>,
         /// Expiry time in Unix milliseconds, if any.
         expires_at_ms: Option<u64>,
-        /// The entry's tags and invalidation time.
+        /// The entry's tags, invalidation time and memcached metadata.
         tags: Tags<'a>,
         /// The entry's namespace.
         namespace: NamespaceId,
@@ -120,7 +120,7 @@ pub enum EntryChange<'a> {
         /// The entry's namespace.
         namespace: NamespaceId,
     },
-    /// Replaces the tags and the invalidation time.
+    /// Replaces the tags, the invalidation time and the memcached metadata.
     Tags {
         /// The key's database.
         database: u16,
@@ -128,7 +128,7 @@ pub enum EntryChange<'a> {
         key: &'a [u8],
         /// The key's [`crate::Engine::hash`].
         hash: u64,
-        /// The new tags and invalidation time.
+        /// Their new encoding.
         tags: Tags<'a>,
         /// The entry's namespace.
         namespace: NamespaceId,
@@ -281,6 +281,8 @@ pub(crate) struct JournalRoles {
     pub journal: OnceLock<Arc<dyn Journal>>,
     is_watched: AtomicBool,
     pub is_preserving: AtomicBool,
+    /// See [`Engine::share_classes`].
+    pub shares_classes: AtomicBool,
 }
 
 impl JournalRoles {
@@ -290,6 +292,7 @@ impl JournalRoles {
             journal: OnceLock::new(),
             is_watched: AtomicBool::new(false),
             is_preserving: AtomicBool::new(false),
+            shares_classes: AtomicBool::new(true),
         }
     }
 
@@ -356,5 +359,19 @@ impl JournalRoles {
     /// Passes a change to the journal, if there is one. Returns whether the change may be applied.
     pub fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
         self.journal.get().is_none_or(|journal| journal.record(slot, change))
+    }
+
+    /// Passes undo data to the journal, if there is one. Returns whether the change may be applied.
+    pub fn save_undo(&self, slot: u16, undo: EntryChange<'_>) -> bool {
+        self.journal.get().is_none_or(|journal| journal.save_undo(slot, undo))
+    }
+
+    /// Returns whether a change must be in the form of release 0.3.0.
+    #[inline]
+    pub fn needs_note(&self, change: &EntryChange<'_>) -> bool {
+        match change {
+            EntryChange::Set { class, .. } => class.is_none(),
+            _ => !self.shares_classes.load(Relaxed),
+        }
     }
 }

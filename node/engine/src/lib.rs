@@ -65,6 +65,7 @@ mod invalidations;
 mod item;
 mod journal;
 mod listing;
+mod memcached;
 mod overdraft;
 mod pages;
 mod policy;
@@ -92,6 +93,7 @@ pub use invalidations::{
     SavedEntry,
 };
 pub use journal::{Cause, EntryChange, Journal, SlotRole};
+pub use memcached::{ItemMeta, NOTES_DATABASE, Note};
 pub use overdraft::Overdraft;
 pub use pages::prefetch as prefetch_address;
 pub use policy::{CURVE_MISSES_MIN, Choice, CurveStats, MissesAtSize, Policy, UnknownPolicy};
@@ -101,7 +103,7 @@ pub use scan::{EntryPart, Visit};
 pub use staged::{Staged, StagedCollection};
 pub use stats::{CompressionCounters, NamespaceCounters};
 pub use stripe::{GROUPS as MISS_GROUPS, KNOWN_MS, KeptKeys, MissCauseCounts, MissStats};
-pub use tags::{KeyHash, LOGICAL_TIME_END, TAGS_MAX, TagHash, Tags, TagsOf, max_tag_bytes};
+pub use tags::{ITEM_BYTES, KeyHash, LOGICAL_TIME_END, TAGS_MAX, TagHash, Tags, TagsOf, max_tag_bytes};
 pub use value::packed::is_block;
 pub use value::{
     Consumer, Edit, Group, HashRef, Keep, Kind, Large, Limit, ListRef, Op, Patch, PendingEntry, Precision, Relocation,
@@ -167,9 +169,6 @@ impl Hasher {
         (self.hash(u16::MAX, b"order") as u16).max(1)
     }
 }
-
-/// The database whose entries are evicted only after the entry with the same key in database 0.
-pub const ATTACHED_DATABASE: u16 = 16;
 
 /// The engine's identifier for a namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -269,8 +268,6 @@ pub struct Engine {
     budget: Arc<Budget>,
     hasher: Arc<Hasher>,
     limits: value::PackingLimits,
-    /// See [`Engine::share_classes`].
-    shares_classes: AtomicBool,
     compression: compression::Compression,
     /// Location of each slot's hash table, for prefetching, or 0 if it has none. Written under the stripe lock and read
     /// without it.
@@ -388,7 +385,6 @@ impl Engine {
             budget,
             hasher,
             limits: value::PackingLimits::default(),
-            shares_classes: AtomicBool::new(true),
             compression: compression::Compression::new(),
             hints,
             shared,
@@ -526,15 +522,22 @@ impl Engine {
         self.limits.get(limit)
     }
 
-    /// Sets whether strings leave the engine with their [`Class`], which release 0.3.0 cannot read.
+    /// Sets whether strings leave the engine with their [`Class`] and their [`ItemMeta`], which release 0.3.0 cannot read.
+    /// Otherwise the metadata leaves as a [`Note`].
     pub fn share_classes(&self, on: bool) {
-        self.shares_classes.store(on, Relaxed);
+        self.watch.shares_classes.store(on, Relaxed);
+    }
+
+    /// Returns the value last passed to [`Engine::share_classes`].
+    #[inline]
+    pub fn shares_classes(&self) -> bool {
+        self.watch.shares_classes.load(Relaxed)
     }
 
     /// Returns `class` if it may be sent to other nodes and written to files.
     #[inline]
     pub fn shared_class(&self, class: Class) -> Option<Class> {
-        self.shares_classes.load(Relaxed).then_some(class)
+        self.shares_classes().then_some(class)
     }
 
     #[inline]

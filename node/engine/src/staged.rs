@@ -17,13 +17,13 @@
 use crate::budget::Budget;
 use crate::item::{self, HEADER_MAX, Head, NEVER, tick_of};
 use crate::pages::{PageRun, pages_for};
-use crate::tags::{TAGS_MAX, Tags, max_tag_bytes};
+use crate::tags::{ITEM_BYTES, TAGS_MAX, Tags, max_tag_bytes};
 use crate::value::{Kind, Large, Value};
 use crate::{Class, Engine, NamespaceId, OutOfMemory, Refused, charge, overdraft};
 use std::sync::Arc;
 
 /// Bytes reserved before the key: enough for the longest header.
-const GAP: usize = HEADER_MAX + max_tag_bytes(TAGS_MAX);
+const GAP: usize = HEADER_MAX + ITEM_BYTES + max_tag_bytes(TAGS_MAX);
 
 /// A string that is being received and is not stored yet. Dropping it frees its memory.
 #[derive(Debug)]

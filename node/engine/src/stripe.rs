@@ -16,7 +16,6 @@
 //!
 //! LOCK: everything here is protected by the stripe's mutex.
 
-mod attached;
 mod compressed;
 mod deadlines;
 mod discarded;
@@ -28,6 +27,7 @@ mod held;
 mod invalid;
 mod leases;
 mod miss_causes;
+mod notes;
 mod open_misses;
 mod protected;
 mod reclaim;

@@ -1,13 +1,19 @@
-//! The encoding of an entry's tags and invalidation time, as used in entry headers, logs and messages.
+//! The encoding of an entry's tags, invalidation time and memcached metadata, as used in entry headers, logs and messages.
 //!
 //! ```text
 //!  invalidation time u40 │ count u8 │ tag name hashes, u32 each        empty: no tags and no invalidation time
 //! ```
 //!
+//! The metadata of a memcached item ([`ItemMeta`]) comes first, if there is any. Its marker takes the place of the count:
+//!
+//! ```text
+//!  flags u32 │ state u8 │ marker u8 │ CAS ID u64        marker 0xfe: nothing follows; 0xff: the above follows
+//! ```
+//!
 //! Tag names are not stored. Two tags with the same hash share their invalidations, which can cause a miss but never a
 //! stale read. The hash is the same on every node and in every release.
 
-use crate::{NAMESPACES, NamespaceId};
+use crate::{ItemMeta, NAMESPACES, NamespaceId};
 use siphasher::sip::SipHasher13;
 use std::fmt;
 use std::hash::Hasher as _;
@@ -32,6 +38,13 @@ const SLOT_BITS: u32 = 14;
 /// Number of bytes before the first hash.
 pub(crate) const HEAD_BYTES: usize = 6;
 const HASH_BYTES: usize = 4;
+
+/// Number of bytes that an [`ItemMeta`] adds to an entry's tags.
+pub const ITEM_BYTES: usize = HEAD_BYTES + 8;
+
+const ITEM_ALONE: u8 = 0xfe;
+const ITEM_WITH_TAGS: u8 = 0xff;
+const _: () = assert!(TAGS_MAX < ITEM_ALONE as usize, "a marker is not a count");
 
 /// A function that derives tags from a database and a key name.
 pub type TagsOf = dyn Fn(u16, &[u8]) -> Vec<TagHash> + Send + Sync;
@@ -69,7 +82,7 @@ impl fmt::Debug for NamedTags {
     }
 }
 
-/// An entry's tags and invalidation time, borrowed in encoded form.
+/// An entry's tags, invalidation time and memcached metadata, borrowed in encoded form.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Tags<'a>(&'a [u8]);
 
@@ -103,9 +116,18 @@ impl<'a> Tags<'a> {
 
     /// Validates encoded tags. Returns `None` if they are malformed.
     pub fn decode(bytes: &'a [u8]) -> Option<Tags<'a>> {
-        let is_whole = |count: &u8| bytes.len() == HEAD_BYTES + HASH_BYTES * usize::from(*count);
-        let fits = |count: &&u8| usize::from(**count) <= TAGS_MAX && is_whole(count);
-        (bytes.is_empty() || bytes.get(HEAD_BYTES - 1).filter(fits).is_some()).then_some(Tags(bytes))
+        let (marker, tags) = match bytes.get(HEAD_BYTES - 1) {
+            Some(&marker @ ITEM_ALONE..) => (Some(marker), bytes.get(ITEM_BYTES..)?),
+            _ => (None, bytes),
+        };
+
+        let is_valid = match tags.get(HEAD_BYTES - 1).map(|count| usize::from(*count)) {
+            Some(count) => {
+                marker != Some(ITEM_ALONE) && count <= TAGS_MAX && tags.len() == HEAD_BYTES + HASH_BYTES * count
+            }
+            None => marker != Some(ITEM_WITH_TAGS) && tags.is_empty(),
+        };
+        is_valid.then_some(Tags(bytes))
     }
 
     /// Wraps the bytes returned by [`crate::Guard::tags`]. Malformed bytes yield no tags.
@@ -120,24 +142,55 @@ impl<'a> Tags<'a> {
 
     /// Returns the tags at the start of `bytes`, which must come from an entry's header.
     pub(crate) fn at_start(bytes: &'a [u8]) -> Tags<'a> {
-        Tags(&bytes[..HEAD_BYTES + HASH_BYTES * usize::from(bytes[HEAD_BYTES - 1])])
+        let with_hashes = |count: u8| HEAD_BYTES + HASH_BYTES * usize::from(count);
+        let length = match bytes[HEAD_BYTES - 1] {
+            count @ ..ITEM_ALONE => with_hashes(count),
+            ITEM_ALONE => ITEM_BYTES,
+            ITEM_WITH_TAGS => ITEM_BYTES + with_hashes(bytes[ITEM_BYTES + HEAD_BYTES - 1]),
+        };
+        Tags(&bytes[..length])
     }
 
-    /// Returns these tags, or just the invalidation time `logical_time` if there are none and it is not 0.
+    /// Returns these tags, with the invalidation time `logical_time` if they have none and it is not 0.
     #[inline]
-    pub fn or_time<'b>(self, logical_time: u64, buffer: &'b mut [u8; HEAD_BYTES]) -> Tags<'b>
+    pub fn or_time<'b>(self, logical_time: u64, buffer: &'b mut [u8; ITEM_BYTES + HEAD_BYTES]) -> Tags<'b>
     where
         'a: 'b,
     {
-        if logical_time == 0 || !self.is_none() {
+        if logical_time == 0 || self.logical_time().is_some() {
             return self;
         }
-        *buffer = [0; HEAD_BYTES];
+
+        let at = self.0.len();
+        buffer.fill(0);
+        if at > 0 {
+            buffer[..at].copy_from_slice(self.0);
+            buffer[HEAD_BYTES - 1] = ITEM_WITH_TAGS;
+        }
+
         Tags::set_logical_time(buffer, logical_time);
-        Tags(buffer)
+        Tags(&buffer[..at + HEAD_BYTES])
     }
 
-    /// Returns whether there are no tags and no invalidation time.
+    /// Returns the metadata of a memcached item, if there is any.
+    pub fn item(self) -> Option<ItemMeta> {
+        let (&[flags @ .., state, ITEM_ALONE | ITEM_WITH_TAGS], rest) = self.0.split_first_chunk::<HEAD_BYTES>()?
+        else {
+            return None;
+        };
+        Some(ItemMeta { flags: u32::from_le_bytes(flags), id: u64::from_le_bytes(*rest.first_chunk()?), state })
+    }
+
+    /// Returns only the tags and the invalidation time.
+    #[inline]
+    pub fn without_item(self) -> Tags<'a> {
+        match self.0.get(HEAD_BYTES - 1) {
+            Some(ITEM_ALONE..) => Tags(&self.0[ITEM_BYTES..]),
+            _ => self,
+        }
+    }
+
+    /// Returns whether there are no tags, no invalidation time and no metadata.
     #[inline]
     pub fn is_none(self) -> bool {
         self.0.is_empty()
@@ -151,20 +204,25 @@ impl<'a> Tags<'a> {
 
     /// Returns the invalidation time at which the entry was written. `None` means older than every invalidation record.
     pub fn logical_time(self) -> Option<u64> {
-        let (low, _) = self.0.split_first_chunk::<5>()?;
+        let (low, _) = self.without_item().0.split_first_chunk::<5>()?;
         let mut word = [0; 8];
         word[..5].copy_from_slice(low);
         Some(u64::from_le_bytes(word))
     }
 
-    /// Overwrites the invalidation time in encoded tags.
+    /// Overwrites the invalidation time, if there is one, in the tags at the start of `bytes`.
     pub(crate) fn set_logical_time(bytes: &mut [u8], logical_time: u64) {
-        bytes[..5].copy_from_slice(&logical_time.min(LOGICAL_TIME_END - 1).to_le_bytes()[..5]);
+        let at = match bytes[HEAD_BYTES - 1] {
+            ..ITEM_ALONE => 0,
+            ITEM_ALONE => return,
+            ITEM_WITH_TAGS => ITEM_BYTES,
+        };
+        bytes[at..at + 5].copy_from_slice(&logical_time.min(LOGICAL_TIME_END - 1).to_le_bytes()[..5]);
     }
 
     /// Returns the hashes of the tags.
     pub fn hashes(self) -> impl ExactSizeIterator<Item = TagHash> + use<'a> {
-        let (hashes, _) = self.0.get(HEAD_BYTES..).unwrap_or_default().as_chunks::<HASH_BYTES>();
+        let (hashes, _) = self.without_item().0.get(HEAD_BYTES..).unwrap_or_default().as_chunks::<HASH_BYTES>();
         hashes.iter().map(|hash| TagHash(u32::from_le_bytes(*hash)))
     }
 }
@@ -183,6 +241,16 @@ pub(crate) fn encode(logical_time: u64, hashes: impl IntoIterator<Item = TagHash
         }
     }
     bytes
+}
+
+/// Adds `item`, if there is one, to encoded tags that have none.
+#[inline]
+pub(crate) fn with_item(tags: Vec<u8>, item: Option<ItemMeta>) -> Vec<u8> {
+    debug_assert_eq!(Tags(&tags).item(), None, "an entry is one item");
+
+    let Some(ItemMeta { flags, id, state }) = item else { return tags };
+    let marker = if tags.is_empty() { ITEM_ALONE } else { ITEM_WITH_TAGS };
+    [&flags.to_le_bytes()[..], &[state, marker], &id.to_le_bytes(), &tags].concat()
 }
 
 /// Returns the maximum bytes that the hashes of `count` tags take in an entry.
@@ -209,6 +277,30 @@ mod tests {
         assert_eq!((Tags::NONE.logical_time(), Tags::NONE.hashes().len()), (None, 0));
         for other in [&bytes[..bytes.len() - 1], &[0; 5], &[0, 0, 0, 0, 0, 1], &[&many[..], &[0; 4]].concat()] {
             assert_eq!(Tags::decode(other), None);
+        }
+    }
+
+    #[test]
+    fn item_is_independent_of_tags() {
+        let item = ItemMeta { flags: u32::MAX, id: 1 << 63 | 5, state: 2 };
+
+        for plain in [Vec::new(), encode(7, []), encode(7, (0..128).map(TagHash))] {
+            let mut bytes = with_item(plain.clone(), Some(item));
+            let tags = Tags::decode(&bytes).expect("tags");
+
+            assert_eq!((tags.item(), Tags(&plain).item()), (Some(item), None));
+            assert_eq!((tags.without_item(), tags.logical_time()), (Tags(&plain), Tags(&plain).logical_time()));
+            assert!(tags.hashes().eq(Tags(&plain).hashes()));
+            assert_eq!(Tags::at_start(&[&bytes[..], b"more"].concat()), tags);
+            assert!((1..bytes.len()).all(|length| Tags::decode(&bytes[..length]).is_none()));
+
+            let mut buffer = Default::default();
+            let timed = tags.or_time(9, &mut buffer);
+            assert_eq!((timed.item(), timed.logical_time()), (Some(item), tags.logical_time().or(Some(9))));
+
+            Tags::set_logical_time(&mut bytes, 8);
+            let renewed = Tags(&bytes);
+            assert_eq!((renewed.item(), renewed.logical_time()), (Some(item), (!plain.is_empty()).then_some(8)));
         }
     }
 

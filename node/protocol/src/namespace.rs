@@ -380,10 +380,6 @@ pub const TTL_JITTER_PERCENT_MAX: u64 = 50;
 /// The number of databases (`SELECT 0` to `SELECT 15`).
 pub const DATABASES: u16 = 16;
 
-/// An internal database for memcached metadata, such as flags, about the values in database 0. Clients cannot select
-/// it.
-pub const NOTES_DATABASE: u16 = DATABASES;
-
 /// A flag added to the number of a pinned database. A database therefore has separate keyspaces when pinned and when
 /// sharded.
 pub const PINNED: u16 = 0x100;

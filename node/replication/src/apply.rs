@@ -124,11 +124,19 @@ impl<'a> Applier<'a> {
     }
 
     fn store(&mut self, (tags, effect): (Tags<'_>, Effect<'_>)) -> bool {
-        let Applier { engine, view, now_ms, partition, .. } = *self;
-        if effect.place().is_some_and(|(_, slot, _)| !partition.slots().contains(&slot)) {
+        if effect.place().is_some_and(|(_, slot, _)| !self.partition.slots().contains(&slot)) {
             return true;
         }
 
+        match self.stagings.notes.may_concern(&effect, self.engine.shares_classes()) {
+            true => self.store_with_notes((tags, effect)),
+            false => self.store_entry((tags, effect)),
+        }
+    }
+
+    /// Applies an effect to its entry. Returns `false` if the value did not fit.
+    pub(super) fn store_entry(&mut self, (tags, effect): (Tags<'_>, Effect<'_>)) -> bool {
+        let Applier { engine, view, now_ms, partition, .. } = *self;
         self.stagings.note(&effect);
 
         match effect {

@@ -15,10 +15,10 @@
 //! Peer connections are unstable just after startup, so until the first chunk arrives, the inventory is resent after
 //! each connection failure and for each new attempt.
 //!
-//! A fingerprint covers the key, value, class, expiry and tags. Its seed is the learner's incarnation. It excludes the
-//! invalidation time, which each node refreshes independently. An entry is therefore kept only if its invalidation time
-//! on the primary is not later than that of the learner's file. Values that are sent in several parts have no
-//! fingerprint and are always sent.
+//! A fingerprint covers the key, value, class, expiry, tags and memcached metadata. Its seed is the learner's
+//! incarnation. It excludes the invalidation time, which each node refreshes independently. An entry is therefore kept
+//! only if its invalidation time on the primary is not later than that of the learner's file. Values that are sent in
+//! several parts have no fingerprint and are always sent.
 
 use super::apply::{Applier, CHUNK_BYTES, Stored};
 use super::effect::{self, Effect};
@@ -26,7 +26,7 @@ use super::queue::ReplicationQueue;
 use super::{Partition, Replication, WantedChunk, walk, wire};
 use dcache_cluster::failover::Member;
 use dcache_cluster::replication::{Body, Message, Replica, ReplicaOutput, SyncState};
-use dcache_engine::{Engine, Tags};
+use dcache_engine::{Engine, NOTES_DATABASE, Note, Tags};
 use dcache_protocol::PartitionId;
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeSet;
@@ -68,6 +68,9 @@ impl Fingerprinter {
 
         let mut hasher = SipHasher13::new_with_keys(self.seed, length);
         hasher.write(&self.bytes);
+        if let Some(item) = tags.item() {
+            hasher.write(&Note::new(item, b"").encode());
+        }
         Some(hasher.finish())
     }
 }
@@ -97,7 +100,7 @@ struct InventorySent {
 
 impl Inventory {
     /// Builds the inventory by scanning the whole partition, so it must not run on a worker. Returns `None` if there
-    /// are no entries to compare, or too many.
+    /// are no entries to compare, or too many, or memcached items below protocol level 11.
     pub(super) fn take(engine: &Engine, partition: &Partition, me: Member, logical_time: u64) -> Option<Inventory> {
         let mut fingerprinter = Fingerprinter::new(me);
         let mut entries = Vec::new();
@@ -105,13 +108,20 @@ impl Inventory {
             return None;
         }
 
+        let mut has_notes = false;
         let mut next = Some(Engine::cursor_of(partition.slots.first.number()));
         let end = partition.slots.last.number() + 1;
         while let Some(cursor) = next {
             next = walk::walk(engine, cursor, end, CHUNK_BYTES, &|_, _| true, &mut |_, tagged| {
                 let key = tagged.1.place().map(|(database, _, key)| engine.hash(database, key));
                 entries.extend(fingerprinter.of(tagged).zip(key));
+                has_notes |= tagged.1.place().is_some_and(|(database, ..)| database == NOTES_DATABASE);
             });
+        }
+
+        // A value and its note are one entry here, but the primary would compare them separately.
+        if has_notes {
+            return None;
         }
 
         entries.sort_unstable();

@@ -12,7 +12,7 @@
 use super::barrier::{Barrier, BarrierState};
 use super::{Replication, Replicator};
 use dcache_engine::{Engine, Visit};
-use dcache_protocol::namespace::{DATABASES, DEFAULT, Inheritable, PINNED, source_of};
+use dcache_protocol::namespace::{DEFAULT, Inheritable, PINNED, source_of};
 use dcache_protocol::{Persist, REDIS_VERSION, SLOTS, VERSION};
 use dcache_rdb::RdbVersion;
 use dcache_rdb::payload::marked;
@@ -115,7 +115,7 @@ impl Frozen {
         };
         let is_private = spec.persist == Some(Persist::Off) && spec.name != DEFAULT && is_set_below_default();
 
-        entry.database & !PINNED < DATABASES && !is_private && entry.expires_at_ms.is_none_or(|at| at > self.now_ms)
+        !is_private && entry.expires_at_ms.is_none_or(|at| at > self.now_ms)
     }
 }
 

@@ -30,8 +30,9 @@
 //! - `splice` writes bytes into a string, at an offset within the string or at its end. If there is no such string, a
 //!   later effect carries the whole value.
 //! - `patch` changes part of a packed collection (`dcache_engine::Patch`), and `truncate` undoes the growth of a string.
-//! - `tagged` and `tags` carry tags in the engine's format, which includes the invalidation time. A value written
-//!   without `tagged` has no tags. A value sent in parts gets the tags of its last part.
+//! - `tagged` and `tags` carry tags in the engine's format, which includes the invalidation time. From protocol level 11,
+//!   it also includes the metadata of a memcached item; `notes.rs` describes the older form. A value written without
+//!   `tagged` has no tags. A value sent in parts gets the tags of its last part.
 //! - `for` addresses an effect, which may be tagged, to one node; all other nodes ignore it. It carries the entries of
 //!   unreplicated namespaces to the destination of a moving partition without storing them on the replicas.
 //! - `undo` occurs only at the end of a file, and reverses a change of a round that was still open. [`decode_chunk`]

@@ -18,9 +18,8 @@ impl Journal for Replication {
             Cause::Invalidated => (EventClass::GENERIC, "del"),
             Cause::Evicted => (EventClass::EVICTED, "evicted"),
         };
-        // Skip memcached's metadata entries, which are removed with their value and are not keys.
         let database = database & !PINNED;
-        if database < DATABASES && self.events.is_of_use(class) {
+        if self.events.is_of_use(class) {
             self.events.note(KeyEvent { class, name, database, key: key.into(), by: 0 });
         }
     }
@@ -28,7 +27,7 @@ impl Journal for Replication {
     fn stale(&self, database: u16, key: &[u8]) {
         let class = EventClass::STALE;
         let database = database & !PINNED;
-        if database < DATABASES && self.events.is_of_use(class) {
+        if self.events.is_of_use(class) {
             self.events.note(KeyEvent { class, name: "stale", database, key: key.into(), by: 0 });
         }
     }

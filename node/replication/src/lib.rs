@@ -50,6 +50,7 @@ pub mod invalidated;
 pub mod invalidation;
 mod journal;
 mod loading;
+mod notes;
 mod pacing;
 mod partition;
 pub mod persistence_hook;

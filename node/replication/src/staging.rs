@@ -30,6 +30,7 @@
 //! The engine manages the memory of staged values (`staged.rs`).
 
 use super::effect::Effect;
+use super::notes::Notes;
 use dcache_engine::{Engine, Kind, OutOfMemory, Staged, StagedCollection, Tags};
 use dcache_state::view::View;
 
@@ -42,6 +43,7 @@ pub(super) struct Stagings {
     list: Vec<Staging>,
     /// The term of the last applied entry.
     term: u64,
+    pub notes: Notes,
 }
 
 #[derive(Debug)]
@@ -61,6 +63,7 @@ impl Stagings {
     pub fn clear(&mut self) {
         self.list.clear();
         self.collections.clear();
+        self.notes = Notes::default();
     }
 
     #[cfg(test)]

@@ -3,6 +3,8 @@
 //! The first tests check the staging rules one at a time. The randomized tests check that a target fed by a scan and a
 //! log ends up equal to the source, despite concurrent writes, edits, removals, evictions and expiry.
 
+mod memcached;
+
 use super::apply::Applier;
 use super::comparing::{Comparison, Inventory};
 use super::effect::{Effect, decode_tagged, put_tags};

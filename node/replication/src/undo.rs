@@ -428,7 +428,7 @@ impl Replicator<'_> {
         };
         let is_done = match effect {
             Effect::Edit { ops, .. } => engine.lock(slot).revert(database, key, ops, now_ms).is_ok(),
-            Effect::Set { value, class, expires_at_ms, .. } => {
+            Effect::Set { value, class, expires_at_ms, .. } if database != dcache_engine::NOTES_DATABASE => {
                 overwrite(ValueRef::String(value), class.unwrap_or_else(|| Class::guess(value)), expires_at_ms)
             }
             Effect::Block { block, expires_at_ms, .. } => {

@@ -6,7 +6,7 @@
 //! caller decides where the effects go.
 
 use super::effect::Effect;
-use dcache_engine::{Engine, EntryPart, Tags, ValueRef};
+use dcache_engine::{Engine, EntryPart, NOTES_DATABASE, Note, Tags, ValueRef};
 
 /// Maximum number of bytes of a value in one effect.
 pub(super) const PART_BYTES: usize = 256 << 10;
@@ -60,6 +60,20 @@ pub(super) fn in_parts_of(
             }
             (_, EntryPart::Bytes(_)) => return,
         };
-        emit(entry.is_dead, (entry.tags, effect));
+        if class.is_some() {
+            return emit(entry.is_dead, (entry.tags, effect));
+        }
+
+        // Release 0.3.0 takes a memcached item's metadata as an entry of its own.
+        let tags = entry.tags.without_item();
+        emit(entry.is_dead, (tags, effect));
+
+        if let (Some(item), ValueRef::String(value)) = (entry.tags.item(), entry.value)
+            && effect.ends_value()
+        {
+            let value = &Note::new(item, value).encode();
+            let note = Effect::Set { database: NOTES_DATABASE, slot, key, value, class, expires_at_ms };
+            emit(entry.is_dead, (tags, note));
+        }
     })
 }

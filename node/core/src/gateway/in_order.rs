@@ -6,7 +6,6 @@ use crate::memcached;
 use crate::node::Node;
 use crate::route;
 use dcache_protocol::error::WireError;
-use dcache_protocol::namespace::NOTES_DATABASE;
 use dcache_protocol::peer::DataStatus;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_replication::reply_buffer::ReplyBuffer;
@@ -161,14 +160,14 @@ fn run_leading<'a>(
     keys.len()
 }
 
-/// Prefetches the values and the metadata of the first local keys.
+/// Prefetches the entries of the first local keys.
 fn prefetch(node: &Node, view: &View, keys: &[&[u8]]) {
-    let mut places = Vec::with_capacity(2 * keys.len().min(PREFETCHED_MAX));
+    let mut places = Vec::with_capacity(keys.len().min(PREFETCHED_MAX));
 
     for key in keys.iter().take(PREFETCHED_MAX) {
         let slot = view.slot_in(0, key);
         if view.is_mine(slot) {
-            places.extend([0, NOTES_DATABASE].map(|database| (slot.number(), node.engine().hash(database, key))));
+            places.push((slot.number(), node.engine().hash(0, key)));
         }
     }
     node.engine().prefetch(&places);

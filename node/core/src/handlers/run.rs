@@ -200,7 +200,7 @@ impl<'a> Invocation<'a> {
         let start = out.len();
         match command.dispatch {
             Dispatch::Keys(_) => self.run_command(client, out)?,
-            // A memcached command writes an item and its metadata.
+            // Below protocol level 11, a memcached item is logged as a value and a note.
             Dispatch::Node(_) => WriteScope::default().run(node, out, |out| self.run_command(client, out))?,
         }
 

@@ -47,8 +47,9 @@ pub fn flushdb(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.node.replication().check_flush(context.view)?;
     context.node.replicator().dump_database(context.database);
 
-    // Flushing database 0 also flushes the memcached item metadata for its keys.
-    let notes = (context.database == 0).then_some(dcache_protocol::namespace::NOTES_DATABASE);
+    // Release 0.3.0 keeps the metadata of memcached items in a database of its own.
+    let has_notes = context.database == 0 && !context.node.engine().shares_classes();
+    let notes = has_notes.then_some(dcache_engine::NOTES_DATABASE);
     for database in [context.database].into_iter().chain(notes) {
         match context.view.has_replicas() {
             false => drop(context.node.engine().clear_database(database)),

@@ -3,8 +3,6 @@
 //! A node lists only the keys that it serves, so a tool that queries every node sees each key once. The scan runs in
 //! steps, and other clients are served in between.
 
-use super::cas;
-use super::{ItemMeta, NOTES_DATABASE};
 use crate::node::Node;
 use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
@@ -110,13 +108,9 @@ fn show_meta(node: &Node, entry: &DumpedEntry, now_ms: u64, out: &mut Vec<u8>) {
     let idle_ms = there.idle_ms(now_ms);
     let is_used = there.frequency() > 0;
     let bytes = there.charged_bytes();
-    let Some(value) = there.value().as_string().map(<[u8]>::to_vec) else { return };
-    let note = guard.peek_held(NOTES_DATABASE, &entry.key, now_ms);
-    let note = note.and_then(|note| ItemMeta::decode(note.value().as_string()?, &value));
+    let id = there.tags().item().unwrap_or_default().id;
     drop(guard);
-    let view = node.view();
-    let default_id = || cas::default_id(node, &view, view.slot_in(0, &entry.key), &value);
-    let id = note.map(|note| note.id).filter(|id| *id != 0).unwrap_or_else(default_id);
+
     let expires_at = entry.expires_at_ms.map_or("-1".into(), |at| (at / 1000).to_string());
     let line = format!(
         "key={} exp={expires_at} la={} cas={} fetch={} cls=1 size={bytes}\n",

@@ -9,12 +9,7 @@ impl<'a> Item<'a> {
     fn options(&self, first: usize, ends_before: usize, shows: &[u8]) -> MemcachedResult<MetaOptions<'a>> {
         let args = self.context.args.iter().skip(3 + first);
         let count = self.context.args.len().saturating_sub(3 + first + ends_before);
-        let options = MetaOptions::parse(args.take(count), shows)?;
-
-        if options.shown.iter().any(|flag| flag[0] == b'c') {
-            self.reveal_id();
-        }
-        Ok(options)
+        MetaOptions::parse(args.take(count), shows)
     }
 
     pub(super) fn meta_get(&mut self) -> MemcachedResult {
@@ -29,6 +24,10 @@ impl<'a> Item<'a> {
         };
         if let Some(expires_at_ms) = expiry.filter(|_| !self.is_there(&mut guard)) {
             self.expire_stale(&mut guard, expires_at_ms)?;
+        }
+
+        if options.shown.iter().any(|flag| flag[0] == b'c') {
+            self.assign_id(&mut guard)?;
         }
 
         let turn = self.should_refresh_stale(&mut guard);
@@ -49,8 +48,8 @@ impl<'a> Item<'a> {
             && let Some(seconds) = options.vivify
         {
             let expires_at_ms = self.context.expiry_of_write(self.namespace, self.moment(seconds));
-            let id = options.new_id.unwrap_or_else(|| self.unique(0).id);
-            self.put(&mut guard, b"", ItemMeta { flags: 0, id, state: AWAITED }, expires_at_ms, "set")?;
+            let meta = ItemMeta { state: AWAITED, ..self.fresh(0, options.new_id) };
+            self.put(&mut guard, b"", meta, expires_at_ms, "set")?;
             found = self.find(&mut guard, false)?;
         }
         let Some(mut found) = found else {
@@ -61,7 +60,7 @@ impl<'a> Item<'a> {
             return Ok(());
         };
 
-        let is_stale = found.note.state & STALE != 0 || turn.is_some();
+        let is_stale = found.meta.state & STALE != 0 || turn.is_some();
         let left_seconds = found.expires_at_ms.map(|at| at.saturating_sub(self.context.now_ms) / 1000);
         let is_due = options.recache.is_some_and(|bound| left_seconds.is_some_and(|left| left < bound));
         // Do not extend the TTL of an expired value. Only storing a new value renews it.
@@ -73,7 +72,7 @@ impl<'a> Item<'a> {
         }
 
         let now_ms = self.context.now_ms;
-        let is_wanted = is_stale || is_due || found.note.state & AWAITED != 0;
+        let is_wanted = is_stale || is_due || found.meta.state & AWAITED != 0;
         let is_own =
             turn.unwrap_or_else(|| is_wanted && guard.acquire_refresh_lease(0, self.key, self.namespace, now_ms));
         let is_others = !is_own && (is_wanted || guard.is_leased(0, self.key, now_ms));
@@ -82,7 +81,7 @@ impl<'a> Item<'a> {
         let marks = [(is_others, " Z"), (is_stale, " X"), (is_own, " W")];
         let marks: String = marks.iter().filter(|(set, _)| *set).map(|(_, flag)| *flag).collect();
         // Omit the value if the client already has this version.
-        options.shows_value &= options.wanted_id.is_none_or(|wanted| self.is_outdated(wanted, &found));
+        options.shows_value &= options.wanted_id.is_none_or(|wanted| found.is_outdated(wanted));
         self.show(&options, &found, "HD", &marks);
         Ok(())
     }
@@ -97,8 +96,8 @@ impl<'a> Item<'a> {
             match flag[0] {
                 // If nothing was stored, the reply reports a CAS ID of 0.
                 b'c' if code != "HD" => self.write_line(" c0"),
-                b'c' => self.write_line(format!(" c{}", self.id_of(found.note, &found.value))),
-                b'f' => self.write_line(format!(" f{}", found.note.flags)),
+                b'c' => self.write_line(format!(" c{}", found.meta.id)),
+                b'f' => self.write_line(format!(" f{}", found.meta.flags)),
                 b'h' => self.write_line(format!(" h{}", u8::from(found.is_used))),
                 b'l' => self.write_line(format!(" l{}", found.idle_seconds)),
                 b's' => self.write_line(format!(" s{}", found.value.len())),
@@ -175,10 +174,10 @@ impl<'a> Item<'a> {
 
         // Add mode (`E`) requires the item to be missing, so there is no CAS ID to compare.
         let wanted_id = options.wanted_id.filter(|_| mode != b'E');
-        let differs = wanted_id.zip(found.as_ref()).is_some_and(|(wanted, found)| self.is_outdated(wanted, found));
+        let differs = wanted_id.zip(found.as_ref()).is_some_and(|(wanted, found)| found.is_outdated(wanted));
         // With the `I` flag, a write with an older CAS ID is still stored, but marked as stale.
         let is_older =
-            wanted_id.zip(found.as_ref()).is_some_and(|(wanted, found)| wanted < self.id_of(found.note, &found.value));
+            wanted_id.zip(found.as_ref()).is_some_and(|(wanted, found)| found.meta.id == 0 || wanted < found.meta.id);
         let is_stale = is_older && options.invalidates && matches!(mode, b'S' | b'R');
         if matches!(mode, b'S' | b'R') && wanted_id.is_some() {
             self.count(match (&found, differs) {
@@ -195,7 +194,7 @@ impl<'a> Item<'a> {
             (b'A' | b'P', None) if options.vivify.is_none() => "NS",
             _ => "HD",
         };
-        let unstored = FoundItem::stored(Cow::Borrowed(data), None, ItemMeta::PLAIN);
+        let unstored = FoundItem::stored(Cow::Borrowed(data), None, ItemMeta::default());
         if code != "HD" {
             drop(guard);
             self.show(&options, &unstored, code, "");
@@ -204,7 +203,7 @@ impl<'a> Item<'a> {
 
         let (value, flags, expires_at_ms) = match (mode, &found) {
             (b'A' | b'P', Some(found)) => {
-                (joined(mode == b'A', &found.value, data)?.into(), found.note.flags, found.expires_at_ms)
+                (joined(mode == b'A', &found.value, data)?.into(), found.meta.flags, found.expires_at_ms)
             }
             (b'A' | b'P', None) => {
                 let expires_at_ms = options.vivify.and_then(|seconds| self.moment(seconds));
@@ -228,19 +227,18 @@ impl<'a> Item<'a> {
             }
         };
 
-        let fresh = if mode == b'E' || is_stale { self.unique(flags) } else { self.fresh(flags) };
         let state = if is_stale { STALE } else { 0 };
-        let note = ItemMeta { id: options.new_id.unwrap_or(fresh.id), state, ..fresh };
+        let meta = ItemMeta { state, ..self.fresh(flags, options.new_id) };
         // A stale write must not cancel the lease of a client that is still recomputing the value.
         let keeps_lease = is_stale && guard.is_leased(0, self.key, self.context.now_ms);
-        self.put(&mut guard, &value, note, expires_at_ms, "set")?;
+        self.put(&mut guard, &value, meta, expires_at_ms, "set")?;
         if keeps_lease {
             guard.acquire_refresh_lease(0, self.key, self.namespace, self.context.now_ms);
         }
         drop(guard);
 
         if !options.is_quiet {
-            self.show(&options, &FoundItem::stored(value, expires_at_ms, note), code, "");
+            self.show(&options, &FoundItem::stored(value, expires_at_ms, meta), code, "");
         }
         Ok(())
     }
@@ -251,7 +249,7 @@ impl<'a> Item<'a> {
         let found = self.find(&mut guard, false)?;
         let code = match &found {
             None => "NF",
-            Some(found) if options.wanted_id.is_some_and(|wanted| self.is_outdated(wanted, found)) => "EX",
+            Some(found) if options.wanted_id.is_some_and(|wanted| found.is_outdated(wanted)) => "EX",
             Some(_) => "HD",
         };
 
@@ -271,16 +269,10 @@ impl<'a> Item<'a> {
             };
 
             if options.invalidates {
-                let id = options.new_id.unwrap_or_else(|| self.unique(0).id);
-                self.put(
-                    &mut guard,
-                    value,
-                    ItemMeta { flags: found.note.flags, id, state: STALE },
-                    expires_at_ms,
-                    "set",
-                )?;
+                let meta = ItemMeta { state: STALE, ..self.fresh(found.meta.flags, options.new_id) };
+                self.put(&mut guard, value, meta, expires_at_ms, "set")?;
             } else if options.empties {
-                self.put(&mut guard, value, self.fresh(0), expires_at_ms, "set")?;
+                self.put(&mut guard, value, self.fresh(0, None), expires_at_ms, "set")?;
             } else {
                 self.remove(&mut guard)?;
             }
@@ -318,7 +310,7 @@ impl<'a> Item<'a> {
                     self.context.expiry_of_write(self.namespace, self.moment(options.ttl.unwrap_or(seconds)));
                 (options.initial.to_string(), options.flags, expires_at_ms)
             }
-            (Some(found), _) if options.wanted_id.is_some_and(|wanted| self.is_outdated(wanted, &found)) => {
+            (Some(found), _) if options.wanted_id.is_some_and(|wanted| found.is_outdated(wanted)) => {
                 drop(guard);
                 self.show_without_entry(&options, "EX");
                 return Ok(());
@@ -328,17 +320,16 @@ impl<'a> Item<'a> {
                     Some(seconds) => self.context.expiry_within(self.namespace, self.moment(seconds)),
                     None => found.expires_at_ms,
                 };
-                (sum(&found.value, options.delta, is_less)?, found.note.flags, expires_at_ms)
+                (sum(&found.value, options.delta, is_less)?, found.meta.flags, expires_at_ms)
             }
         };
 
-        let fresh = self.fresh(flags);
-        let note = ItemMeta { id: options.new_id.unwrap_or(fresh.id), ..fresh };
-        self.put(&mut guard, value.as_bytes(), note, expires_at_ms, "incrby")?;
+        let meta = self.fresh(flags, options.new_id);
+        self.put(&mut guard, value.as_bytes(), meta, expires_at_ms, "incrby")?;
         drop(guard);
 
         if !options.is_quiet {
-            self.show(&options, &FoundItem::stored(value.into_bytes().into(), expires_at_ms, note), "HD", "");
+            self.show(&options, &FoundItem::stored(value.into_bytes().into(), expires_at_ms, meta), "HD", "");
         }
         Ok(())
     }
@@ -346,6 +337,7 @@ impl<'a> Item<'a> {
     pub(super) fn meta_debug(&mut self) -> MemcachedResult {
         self.count(MemcachedCounter::MetaCommands);
         let mut guard = self.lock();
+        self.assign_id(&mut guard)?;
         let found = self.find(&mut guard, false)?;
         drop(guard);
         let Some(found) = found else {
@@ -360,7 +352,7 @@ impl<'a> Item<'a> {
         self.write_line(format!(
             " exp={left} la={} cas={} fetch={} cls=1 size={}\r\n",
             found.idle_seconds,
-            self.id_of(found.note, &found.value),
+            found.meta.id,
             if found.is_used { "yes" } else { "no" },
             found.bytes
         ));

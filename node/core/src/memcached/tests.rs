@@ -617,6 +617,86 @@ fn rewriting_the_same_value_outdates_its_token() {
 }
 
 #[test]
+fn any_redis_write_outdates_the_token() {
+    let cluster = Cluster::new(1);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
+    let mut redis = cluster.client(0, ListenerKind::Gateway);
+
+    for write in [
+        "SET k 7",
+        "SET k 7 KEEPTTL",
+        "MSET k 7",
+        "GETSET k 7",
+        "INCRBY k 0",
+        "SETRANGE k 0 7",
+        "APPEND k \"\"",
+        "BITFIELD k SET u8 0 56\r\nBITFIELD k SET u8 0 55",
+        "DEL k\r\nSET k 7",
+        "RENAME k other\r\nRENAME other k",
+        "COPY k other\r\nCOPY other k REPLACE",
+        "MOVE k 1\r\nSELECT 1\r\nMOVE k 0\r\nSELECT 0",
+    ] {
+        client.memcached("set k 5 0 1|7|");
+
+        // The second token is that of a string which a Redis client has written.
+        for _ in 0..2 {
+            let token = token_of(&mut client, "k");
+            redis.run(write);
+
+            let replies = client.memcached(&format!("cas k 0 0 1 {token}|8|cas k 0 0 1 0|8|get k|"));
+            assert_eq!(replies, "EXISTS|EXISTS|VALUE k 0 1|7|END|", "{write}");
+            assert!(token_of(&mut client, "k") > token, "{write}");
+        }
+    }
+}
+
+#[test]
+fn token_survives_what_keeps_the_value() {
+    let cluster = Cluster::new(1);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
+    let mut redis = cluster.client(0, ListenerKind::Gateway);
+
+    for request in ["GET k", "EXPIRE k 100", "GETEX k PERSIST", "SET k 8 NX", "COPY k other"] {
+        redis.run("SET k 7 EX 50");
+        let token = token_of(&mut client, "k");
+        redis.run(request);
+        assert_eq!(client.memcached(&format!("cas k 5 50 1 {token}|7|")), "STORED|", "{request}");
+
+        let token = token_of(&mut client, "k");
+        redis.run(request);
+        assert_eq!(client.memcached("mg k f c|"), format!("HD f5 c{token}|"), "{request}");
+    }
+    assert_eq!(client.node.items(), 2, "an item is one entry");
+}
+
+#[test]
+fn rollback_restores_flags_and_token() {
+    for level in [dcache_protocol::level::LEVEL_OLDEST, dcache_protocol::LEVEL] {
+        let mut metadata = fixture::metadata(1);
+        metadata.level = level;
+        let cluster = Cluster::of(vec![fixture::node(0, &metadata)]);
+        cluster.publish(&metadata);
+
+        let mut client = cluster.client(0, ListenerKind::Memcached);
+        let mut redis = cluster.client(0, ListenerKind::Gateway);
+        client.memcached("set k 5 0 1|7|");
+        let before = client.memcached("gets k|");
+
+        for write in ["SET k 7", "SET k 8", "APPEND k 0", "DEL k", "EXPIRE k 1"] {
+            let node = &cluster.nodes[0];
+            let undone = node.replicator().all_or_nothing(false, &mut Default::default(), |_| {
+                assert!(!redis.run(write).starts_with('-'), "{write}");
+                Err(dcache_protocol::error::WireError::OutOfMemory)
+            });
+
+            assert!(undone.is_err());
+            assert_eq!(client.memcached("gets k|"), before, "{write} at level {level}");
+            assert_eq!(node.items(), 1);
+        }
+    }
+}
+
+#[test]
 fn only_an_older_token_stores_a_stale_value() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);

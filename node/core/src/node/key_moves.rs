@@ -3,7 +3,7 @@
 use super::Node;
 use dcache_engine::NamespaceId;
 use dcache_keyspace::namespaces::Namespaces;
-use dcache_protocol::namespace::{DATABASES, KeyMove, KeyMoves, NamespaceSpecs, PINNED, Pinning, Relocated};
+use dcache_protocol::namespace::{KeyMove, KeyMoves, NamespaceSpecs, Pinning, Relocated};
 use dcache_protocol::{PartitionId, SLOTS, Slot};
 use dcache_state::view::View;
 use std::collections::BTreeMap;
@@ -42,10 +42,6 @@ pub fn count(node: &Node, specs: &NamespaceSpecs, pinning: &Pinning) -> KeyMoves
     let mut cursor = 0;
     loop {
         cursor = engine.scan_slots(&is_mine, None, cursor, STEP_ENTRIES, node.unix_ms(), &mut |entry| {
-            if entry.database & !PINNED >= DATABASES {
-                return;
-            }
-
             let from = view.namespace_of(entry.database, entry.key);
             let to = next.of(entry.database, entry.key);
             *counts.entry((from.0, to.0)).or_default() += 1;

@@ -18,6 +18,7 @@ impl Guard<'_> {
     /// The rest of the string is not read or copied unless the string outgrows its place. It is then relocated, with an
     /// eighth of its size as padding for further growth. Set `has_capacity` if the guard has reserved the space that
     /// [`Spliced::NeedsSpace`] asked for. A compressed string is stored uncompressed, because more changes often follow.
+    /// A memcached item loses its metadata, so it is relocated and journaled whole.
     pub fn splice(
         &mut self,
         (database, key): (u16, &[u8]),
@@ -35,7 +36,8 @@ impl Guard<'_> {
         }
 
         let after = before.max(at + patch.len());
-        let fits = !is_compressed && (after == before || self.stripe.may_lengthen(&found, after));
+        let is_item = self.entry(found).tags().item().is_some();
+        let fits = !is_compressed && !is_item && (after == before || self.stripe.may_lengthen(&found, after));
         if !fits && !has_capacity && (is_compressed || after > INLINE_MOVE_BYTES) {
             return Ok(Spliced::NeedsSpace(after + after / GROWTH_PADDING_DIVISOR));
         }
@@ -71,7 +73,7 @@ impl Guard<'_> {
 
         let expires_at_ms = found.layout.expires_at_ms(bytes);
         let used = tick_of(now_ms);
-        let tags = found.layout.tags(bytes).bytes().to_vec();
+        let tags = self.kept_tags(&found).bytes().to_vec();
         let tags = Tags::of_own(&tags);
         let draft = Draft {
             database,
@@ -94,7 +96,7 @@ impl Guard<'_> {
         let value = ValueRef::String(&value);
         let expires_at_ms = Some(expires_at_ms).filter(|at| *at != NEVER);
         let class = self.engine.shared_class(Class::Data);
-        let is_whole = found.is_none() || (may_gain_protection && self.stripe.is_protected(word));
+        let is_whole = found.is_none() || is_item || (may_gain_protection && self.stripe.is_protected(word));
         let change = match is_whole {
             false => change,
             true => EntryChange::Set { database, key, hash, value, class, expires_at_ms, tags, namespace },

@@ -6,8 +6,8 @@ use super::{Guard, LookupPurpose, Tagging};
 use crate::invalidations::{SavedEntry, Validity};
 use crate::journal::{Cause, EntryChange, SlotRole};
 use crate::stripe::Found;
-use crate::tags::{TagHash, Tags, encode};
-use crate::{NamespaceId, Refused};
+use crate::tags::{TagHash, Tags, encode, with_item};
+use crate::{ItemMeta, NamespaceId, Refused};
 
 impl Guard<'_> {
     /// Attaches exactly these tags, and the current invalidation time, to later writes through this guard. By default,
@@ -37,8 +37,10 @@ impl Guard<'_> {
     }
 
     /// Attaches the tags and invalidation time that the value had elsewhere to later writes through this guard.
+    /// Those are new versions, so they do not get its memcached metadata.
     #[inline]
     pub fn tag_as(&mut self, tags: Tags<'_>) {
+        let tags = tags.without_item();
         let tags = if tags.is_none() { Vec::new() } else { self.stripe.invalidations().admit(tags) };
         self.tagging = Tagging::As(tags);
     }
@@ -55,6 +57,28 @@ impl Guard<'_> {
                 self.tagging = Tagging::As(tags);
             }
         }
+    }
+
+    /// Makes the next string that this guard writes to `key` a memcached item. Must follow any choice of its tags.
+    pub fn describe(&mut self, (database, key): (u16, &[u8]), namespace: NamespaceId, item: ItemMeta, now_ms: u64) {
+        let (_, found) = self.present(database, key, now_ms);
+        let tags = self.tags_beside(&found, namespace);
+        self.tagging = Tagging::As(with_item(tags, Some(item)));
+    }
+
+    /// Replaces or removes the memcached metadata of a stored string, even an expired one. Its value does not change, so
+    /// its lease continues.
+    pub fn set_item(&mut self, database: u16, key: &[u8], item: Option<ItemMeta>, now_ms: u64) -> Result<(), Refused> {
+        let hash = self.hash(database, key);
+        let Some(found) = self.stripe.find(self.slot, hash, database, key) else { return Ok(()) };
+
+        let tags = self.entry(found).tags();
+        if tags.item() == item {
+            return Ok(());
+        }
+
+        let tags = with_item(tags.without_item().bytes().to_vec(), item);
+        self.write_tags((database, key, hash), &found, Tags::of_own(&tags), now_ms)
     }
 
     /// Checks an entry from a partition file that was started at the invalidation time `saved_at`.
@@ -79,7 +103,9 @@ impl Guard<'_> {
         let has_tags = match &self.tagging {
             Tagging::Untimed => return Vec::new(),
             Tagging::As(tags) => !tags.is_empty(),
-            Tagging::Kept => found.as_ref().is_some_and(|found| found.layout.has_tags()),
+            Tagging::Kept => {
+                found.as_ref().is_some_and(|found| found.layout.has_tags() && !self.kept_tags(found).is_none())
+            }
         };
         if has_tags || self.stripe.needs_logical_time(namespace) {
             self.tags_and_logical_time(found)
@@ -88,10 +114,15 @@ impl Guard<'_> {
         }
     }
 
+    /// Returns the tags that a value inherits from the one that it replaces.
+    pub(super) fn kept_tags(&self, found: &Found) -> Tags<'_> {
+        found.layout.tags(self.stripe.bytes_at(found.word)).without_item()
+    }
+
     fn tags_and_logical_time(&self, found: &Option<Found>) -> Vec<u8> {
         let tags = match (&self.tagging, found) {
             (Tagging::As(tags), _) => tags.clone(),
-            (Tagging::Kept, Some(found)) => found.layout.tags(self.stripe.bytes_at(found.word)).bytes().to_vec(),
+            (Tagging::Kept, Some(found)) => self.kept_tags(found).bytes().to_vec(),
             (Tagging::Kept, None) | (Tagging::Untimed, _) => Vec::new(),
         };
         // Some invalidations apply to untagged entries too. The invalidation time shows that this entry was written
@@ -131,14 +162,26 @@ impl Guard<'_> {
         now_ms: u64,
     ) -> Result<bool, Refused> {
         let Some((logical_time, _)) = self.verified_tags(database, key, now_ms) else { return Ok(false) };
-        let tags = encode(logical_time, hashes);
+        let item = self.peek(database, key, now_ms).and_then(|entry| entry.tags().item());
+        let tags = with_item(encode(logical_time, hashes), item);
         self.set_tags_as(database, key, Tags::of_own(&tags), now_ms)
     }
 
-    /// Like [`Guard::set_tags`], but keeps the invalidation time in `tags`.
+    /// Like [`Guard::set_tags`], but takes the invalidation time and the memcached metadata from `tags`.
     pub fn set_tags_as(&mut self, database: u16, key: &[u8], tags: Tags<'_>, now_ms: u64) -> Result<bool, Refused> {
         let (hash, Some(found)) = self.present(database, key, now_ms) else { return Ok(false) };
-        self.save_entry((database, key, hash), &found)?;
+        self.write_tags((database, key, hash), &found, tags, now_ms)?;
+        Ok(true)
+    }
+
+    fn write_tags(
+        &mut self,
+        (database, key, hash): (u16, &[u8], u64),
+        found: &Found,
+        tags: Tags<'_>,
+        now_ms: u64,
+    ) -> Result<(), Refused> {
+        self.save_entry((database, key, hash), found)?;
         if self.stripe.begin_change(self.slot) {
             let namespace = self.stripe.namespace_of(found.word);
             if !self.stripe.record(self.slot, EntryChange::Tags { database, key, hash, tags, namespace }) {
@@ -146,8 +189,8 @@ impl Guard<'_> {
             }
         }
         let expires_at_ms = found.layout.expires_at_ms(self.stripe.bytes_at(found.word));
-        self.rewrite((database, key, hash), &found, expires_at_ms, tags, now_ms);
-        Ok(true)
+        self.rewrite((database, key, hash), found, expires_at_ms, tags, now_ms);
+        Ok(())
     }
 
     /// Returns whether `key` has an entry that must not be served, because this node may have missed its invalidation.

@@ -90,7 +90,7 @@ impl Guard<'_> {
         let namespace = self.stripe.namespace_of(found.word);
         let text = self.entry(*found).value.beside_key();
         let grows = at + length > text.len();
-        if self.is_compressed(found) {
+        if self.is_compressed(found) || self.entry(*found).tags().item().is_some() {
             return self.save_entry(place, found);
         }
 

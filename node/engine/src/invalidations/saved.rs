@@ -4,7 +4,7 @@
 //! be in the archive by now. If they may have been discarded, the entry cannot be verified.
 
 use super::{Invalidations, KeyHash, Validity};
-use crate::tags::{TagHash, Tags, encode};
+use crate::tags::{TagHash, Tags, encode, with_item};
 use std::sync::atomic::Ordering::Acquire;
 
 /// The result of checking an entry from a partition file.
@@ -49,14 +49,15 @@ impl Invalidations {
             return SavedEntry::Unverified;
         }
 
-        SavedEntry::Valid(match () {
+        let checked = match () {
             // An entry gets no invalidation time that it does not need, so that it fits in the memory that it came
             // from.
             () if !is_tagged && !has_active_prefix => Vec::new(),
             // Advancing the time would undo a soft invalidation.
             () if by_tags == Validity::Stale => encode(own, tags.hashes()),
             () => encode(valid_at, tags.hashes()),
-        })
+        };
+        SavedEntry::Valid(with_item(checked, tags.item()))
     }
 
     /// Returns the invalidation time below which files must be rewritten, because records that could apply to them are

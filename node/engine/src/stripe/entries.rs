@@ -239,12 +239,20 @@ impl Stripe {
 
     /// Passes a change to the journal, if there is one. Returns whether the change may be applied.
     pub fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
-        self.watch.record(slot, change)
+        if self.watch.needs_note(&change) {
+            self.record_with_note(slot, change)
+        } else {
+            self.watch.record(slot, change)
+        }
     }
 
     /// Passes undo data to the journal. Returns whether the change may be applied.
     pub fn save_undo(&self, slot: u16, undo: EntryChange<'_>) -> bool {
-        self.watch.journal.get().is_none_or(|journal| journal.save_undo(slot, undo))
+        if self.watch.needs_note(&undo) {
+            self.save_undo_with_note(slot, undo)
+        } else {
+            self.watch.save_undo(slot, undo)
+        }
     }
 
     /// Calls [`crate::Journal::save_miss`].
@@ -314,7 +322,7 @@ impl Stripe {
         let database = layout.database(bytes);
         let key = &bytes[layout.key()];
         let namespace = self.namespace_of(word);
-        self.watch.record(slot, EntryChange::Remove { database, key, hash, namespace, cause })
+        self.record(slot, EntryChange::Remove { database, key, hash, namespace, cause })
     }
 
     /// Removes an entry from its hash table and its segment.

@@ -174,7 +174,7 @@ impl Stripe {
     }
 
     pub(super) fn must_keep_entry(&self, word: Word) -> bool {
-        self.queue_of_owner(word).is_some() || self.must_keep(self.namespace_of(word), self.traits_at(word))
+        self.must_keep(self.namespace_of(word), self.traits_at(word))
     }
 
     /// Returns whether an entry is hidden from the policy although new settings have made it evictable. Without any
@@ -182,7 +182,7 @@ impl Stripe {
     pub(super) fn has_lost_protection(&self, word: Word) -> bool {
         let segment = self.segment(word.segment());
         let is_hidden = segment.queue == PROTECTED && self.protects_some(segment.namespace);
-        is_hidden && !self.is_protected(word) && self.queue_of_owner(word) != Some(PROTECTED)
+        is_hidden && !self.is_protected(word)
     }
 
     /// Like [`Stripe::may_go`], for an eviction that the caller can do without.

@@ -339,11 +339,10 @@ impl Stripe {
         }
 
         let queue = self.queue_for(namespace, self.segment(number).queue, Traits::of_entry(bytes, &layout));
-        let owner_queue = self.queue_of_owner(word);
-        let is_kept = keeps || queue == PROTECTED || owner_queue.is_some();
+        let is_kept = keeps || queue == PROTECTED;
         let is_skipped = is_kept || self.passes(namespace, slot) || self.spares(namespace, slot);
         let (queue, uses) = if is_skipped {
-            (owner_queue.unwrap_or(queue), word.uses())
+            (queue, word.uses())
         } else {
             let bytes = u32::try_from(length + heap).unwrap_or(u32::MAX);
             let meta = Meta { hash, bytes, used, uses: word.uses(), queue };

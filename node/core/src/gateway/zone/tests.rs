@@ -206,18 +206,33 @@ fn collection_scans_ignore_a_local_replica() {
 }
 
 #[test]
-fn memcached_get_needs_matching_flags() {
+fn replica_serves_the_flags_of_each_value() {
     let cluster = cluster();
     let mut client = cluster.client(GATEWAY, Memcached);
     assert_eq!(client.memcached("set a 7 0 1|2|get a|"), "STORED|VALUE a 7 1|2|END|");
     replicate(&cluster);
     assert_eq!(client.memcached("get a b|mg a f|"), "VALUE a 7 1|2|VALUE b 0 1|1|END|HD f7|");
     assert_eq!(near_and_far(&cluster), (2, 2));
-    // To the replica, this looks like the first half of a memcached write.
+
     cluster.client(PRIMARY, Gateway).request("SET a 3");
     replicate(&cluster);
     assert_eq!(client.memcached("get a|"), "VALUE a 0 1|3|END|");
-    assert_eq!(near_and_far(&cluster), (2, 3));
+    assert_eq!(near_and_far(&cluster), (3, 2));
+}
+
+#[test]
+fn replica_has_the_cas_ids_of_its_primary() {
+    let cluster = cluster();
+    let mut client = cluster.client(GATEWAY, Memcached);
+    client.memcached("set a 7 0 1|2|gets b|");
+    replicate(&cluster);
+
+    for key in [b"a", b"b"] {
+        let slot = dcache_protocol::slot_of(key).number();
+        let item = |node: usize| cluster.nodes[node].engine().lock(slot).peek(0, key, 0)?.tags().item();
+        assert!(item(PRIMARY).is_some_and(|item| item.id != 0));
+        assert_eq!(item(REPLICA), item(PRIMARY));
+    }
 }
 
 #[test]
