@@ -1,7 +1,7 @@
 //! `DUMP` and `RESTORE`, which serialize values in Redis's own format so that they can move between Redis and dcache.
 //!
-//! `RESTORE` has two dcache extensions. `TAGHASHES n hash…` restores tags from a snapshot, which stores their hashes
-//! but not their names. `TAGDUMP` is described in `tag/inherit.rs`.
+//! `RESTORE` has three dcache extensions. `TAGHASHES n hash…` restores tags from a snapshot, which stores their hashes
+//! but not their names. `FLAGS n` restores the client flags of a memcached item. `TAGDUMP` is described in `tag/inherit.rs`.
 //!
 //! A restored string's class is guessed from its content. `DUMP` marks the payload if that guess would be wrong.
 //!
@@ -18,7 +18,7 @@ use crate::fills::late_fill_error;
 use crate::number::parse_integer;
 use crate::refused;
 use crate::tag::{NewTags, count_of};
-use dcache_engine::{Class, Edit, EntryRef, EntryUse, Guard, Kind, Op, TagHash, Value, ValueRef};
+use dcache_engine::{Class, Edit, EntryRef, EntryUse, Guard, ITEM_BYTES, ItemMeta, Kind, Op, TagHash, Value, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_rdb;
 use dcache_rdb::RdbVersion;
@@ -163,6 +163,7 @@ struct RestoreOptions {
     is_absolute: bool,
     used: Option<EntryUse>,
     tags: NewTags,
+    item: Option<ItemMeta>,
 }
 
 impl RestoreOptions {
@@ -171,6 +172,7 @@ impl RestoreOptions {
         let mut is_absolute = false;
         let mut used = None;
         let mut tags = NewTags::default();
+        let mut item = None;
         let mut args = context.args.iter().skip(4);
         while let Some(arg) = args.next() {
             if is(arg, "replace") {
@@ -199,6 +201,9 @@ impl RestoreOptions {
                     return Err(WireError::Syntax);
                 }
                 tags.add(hashes);
+            } else if is(arg, "flags") && context.database == 0 {
+                let flags = args.next().and_then(parse_integer).and_then(|flags| u32::try_from(flags).ok());
+                item = Some(ItemMeta { flags: flags.ok_or(WireError::Syntax)?, ..ItemMeta::default() });
             } else if is(arg, "tagdump") {
                 tags.add_dump(args.next().filter(|dump| !dump.is_empty()).ok_or(WireError::Syntax)?)?;
             } else {
@@ -207,12 +212,12 @@ impl RestoreOptions {
         }
 
         let tags = tags.with_those_of(context, [])?;
-        Ok(RestoreOptions { replaces, is_absolute, used, tags })
+        Ok(RestoreOptions { replaces, is_absolute, used, tags, item })
     }
 }
 
 /// Implements `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`, plus dcache's
-/// `TAGHASHES` and `TAGDUMP` options.
+/// `TAGHASHES`, `FLAGS` and `TAGDUMP` options.
 pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
     restore_value(context, false)
 }
@@ -226,7 +231,7 @@ pub(crate) fn restore_renamed(context: &mut Context<'_>) -> Result<(), WireError
 fn restore_value(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireError> {
     let key = context.arg(1);
     let payload = context.arg(3);
-    let RestoreOptions { replaces, is_absolute, used, tags } = RestoreOptions::parse(context)?;
+    let RestoreOptions { replaces, is_absolute, used, tags, item } = RestoreOptions::parse(context)?;
 
     let require_absent = |context: &Context<'_>, guard: &mut Guard<'_>| match replaces
         || guard.peek(context.database, key, context.now_ms).is_none()
@@ -262,7 +267,7 @@ fn restore_value(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireE
 
     let namespace = context.namespace_of(key);
     let bytes = match &value {
-        Value::String(text) => text.len(),
+        Value::String(text) => text.len() + item.map_or(0, |_| ITEM_BYTES),
         collection => ValueRef::from(collection).beside_key().len(),
     };
     let mut guard = context.reserve_and_lock(key, namespace, bytes + tags.bytes_needed())?;
@@ -275,6 +280,9 @@ fn restore_value(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireE
             let expires_at_ms = context.expiry_of_write(namespace, requested_ms);
             // If the tags have been invalidated since, the value is stored as invalid, just like its source.
             tags.give(context, &mut guard, key);
+            if let Some(item) = item {
+                guard.describe((context.database, key), namespace, item, context.now_ms);
+            }
 
             guard.classify(Class::of_loaded(&text, is_marked(body)));
             context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;

@@ -50,10 +50,18 @@ impl Replicator<'_> {
 
     /// Returns the hashes of a key's tags, in the form that [`dcache_keyspace::dump`] accepts.
     pub fn tags_of(&self, database: u16, key: &[u8]) -> Vec<u32> {
+        Tags::of_entry(&self.encoded_tags(database, key)).hashes().map(|hash| hash.0).collect()
+    }
+
+    /// Returns the client flags of a memcached item, or 0 for any other key.
+    pub fn flags_of(&self, database: u16, key: &[u8]) -> u32 {
+        Tags::of_entry(&self.encoded_tags(database, key)).item().unwrap_or_default().flags
+    }
+
+    fn encoded_tags(&self, database: u16, key: &[u8]) -> Vec<u8> {
         let view = self.view();
         let database = view.database(database);
         let slot = view.slot_in(database, key).number();
-        let tags = self.engine.lock(slot).tags(database, key, self.unix_ms());
-        Tags::of_entry(&tags).hashes().map(|hash| hash.0).collect()
+        self.engine.lock(slot).tags(database, key, self.unix_ms())
     }
 }

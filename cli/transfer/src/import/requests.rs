@@ -144,6 +144,8 @@ pub struct ImportRequests {
     current: Option<Current>,
     /// The tag hashes of the next key, if it has any.
     pub tags: Vec<u32>,
+    /// The client flags of the next key, if it is a memcached item.
+    pub flags: u32,
     batch: ImportBatch,
     /// Batches that are ready to be sent.
     pub ready: Vec<ImportBatch>,
@@ -166,6 +168,7 @@ impl ImportRequests {
             selected: None,
             current: None,
             tags: Vec::new(),
+            flags: 0,
             batch: ImportBatch::default(),
             ready: Vec::new(),
         }
@@ -315,7 +318,8 @@ impl ImportRequests {
         match &mut current.writer {
             Some(writer) => {
                 writer.element(element);
-                if writer.bytes() > WHOLE_BYTES {
+                // Appending to a memcached item would reset its flags.
+                if writer.bytes() > WHOLE_BYTES && self.flags == 0 {
                     let payload = current.first_part(element);
                     // Close the batch after each of these requests, because its reply decides whether the rest is sent.
                     if !self.replaces(&current.key) {
@@ -380,6 +384,9 @@ impl ImportRequests {
         if !self.tags.is_empty() {
             request.extend([b"TAGHASHES".to_vec(), number(self.tags.len() as u64)]);
             request.extend(self.tags.iter().map(|hash| number((*hash).into())));
+        }
+        if self.flags != 0 && self.selected == Some(0) {
+            request.extend([b"FLAGS".to_vec(), number(self.flags.into())]);
         }
         match key.used {
             Some(LastUse::SecondsAgo(seconds)) => request.extend([b"IDLETIME".to_vec(), number(seconds)]),

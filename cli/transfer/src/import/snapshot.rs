@@ -133,6 +133,7 @@ fn send_requests(
             if let Record::Key(key) = &mut record {
                 let database = u16::try_from(key.database).unwrap_or_default();
                 requests.tags = loaded.tags_of(database, &key.name);
+                requests.flags = loaded.flags_of(database, &key.name);
                 // `DUMP` does not mark a cached integer.
                 key.is_marked = loaded.needs_mark(database, &key.name);
             }

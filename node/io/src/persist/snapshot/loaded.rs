@@ -79,6 +79,11 @@ impl LoadedSnapshot {
         self.node.replicator().tags_of(database, key)
     }
 
+    /// Returns the client flags of a memcached item, or 0 for any other key.
+    pub fn flags_of(&self, database: u16, key: &[u8]) -> u32 {
+        self.node.replicator().flags_of(database, key)
+    }
+
     /// Returns whether a key's payload must be marked to keep its class of eviction.
     pub fn needs_mark(&self, database: u16, key: &[u8]) -> bool {
         self.node.replicator().needs_mark(database, key)
