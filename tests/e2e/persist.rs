@@ -2,6 +2,7 @@
 
 mod aof;
 mod import;
+mod memcached;
 mod old_clusters;
 mod old_formats;
 mod restart;

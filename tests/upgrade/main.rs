@@ -12,6 +12,7 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod defaults;
+mod memcached;
 mod unsupported;
 
 use dcache_harness::history::{History, wait_until_healthy};

@@ -13,6 +13,7 @@ mod home;
 mod limit;
 pub mod load;
 pub mod loss;
+pub mod memcached;
 pub mod resp;
 pub mod tls;
 pub mod transfers;
