@@ -225,6 +225,19 @@ impl Driver {
         let [Value::Bulk(payload), Value::Integer(ttl_ms)] = reading.reply.as_slice()? else { return None };
         let expiry = u64::try_from(*ttl_ms).ok().map(|ttl_ms| Expiry::new(reading.span, Duration::from_millis(ttl_ms)));
 
-        Some(Rc::new(Entry { payload: payload.clone(), contents: self.oracle.reference.decode(payload), expiry }))
+        let contents = self.oracle.reference.decode(payload);
+        let flags = reading.unit.keys.first().and_then(|key| self.flags_of(*key)).unwrap_or(0);
+
+        Some(Rc::new(Entry { payload: payload.clone(), contents, flags, expiry }))
+    }
+
+    /// Returns the flags that a key has on its primary. `DUMP` does not include them.
+    fn flags_of(&self, key: KeyId) -> Option<u32> {
+        let name = self.workload.keys[key].name.as_bytes();
+        let view = self.world.nodes().find_map(|node| self.world.process(node))?.core.view();
+        let primary = self.world.metadata().of_slot(view.slot_in(0, name)).primary?;
+        let process = self.world.process(self.world.index_of(primary.node)?)?;
+
+        Some(process.with(|core| core.replicator().flags_of(0, name)))
     }
 }

@@ -73,8 +73,8 @@ pub const FLUSH: &str = "FLUSHDB";
 /// The memcached commands, in the form that `memcached::encode` takes. The first is not sent if memory can run out: it
 /// then deletes the old value, as in memcached, but the oracle expects a refused command to have no effect.
 pub const MEMCACHED: &[&str] = &[
-    "set $K 0 $x $v|$n",
-    "add|replace $K 0 $x $v|$n",
+    "set $K 0|$n $x $v|$n",
+    "add|replace $K 0|$n $x $v|$n",
     "append|prepend $K 0 0 $v|$n",
     "get $K $K| $K|",
     "gets $K",

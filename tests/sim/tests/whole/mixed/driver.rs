@@ -368,7 +368,7 @@ impl Driver {
         }
 
         for (unit, outcome) in units.iter().zip(&outcomes) {
-            let unit = &*self.with_token_after_takeover(unit, outcome);
+            let unit = &*self.with_lost_token(unit, outcome, &permits);
             self.note_outcome(client, unit, outcome)?;
             self.oracle.check(unit, outcome, self.context(client, unit, outcome, span, &permits))?;
             self.observers.expect_events(self.oracle.events.take(), unit, &self.workload.keys);
@@ -378,11 +378,17 @@ impl Driver {
         Ok(outcomes)
     }
 
-    /// Lets a `cas` fail during an incident, because a new primary does not know the default IDs of the old one.
-    fn with_token_after_takeover<'a>(&self, unit: &'a Unit, outcome: &Outcome) -> Cow<'a, Unit> {
+    /// Lets a `cas` fail if the write that stored its token may be lost. The model has no tokens that it could roll back.
+    fn with_lost_token<'a>(&self, unit: &'a Unit, outcome: &Outcome, permits: &[Permit]) -> Cow<'a, Unit> {
+        let may_lose_write = |key: &usize| {
+            let permit = permits[*key];
+            let is_eventual = self.causes.spec(*key).consistency != Consistency::Strong;
+            permit.reloaded.is_some() || permit.may_rewind || (permit.may_lose_latest && is_eventual)
+        };
+
         let mut unit = Cow::Borrowed(unit);
         let has_failed = unit.form == Form::Memcached && *outcome == Outcome::Replied(memcached::parse(b"EXISTS\r\n"));
-        if has_failed && !self.causes.incidents.is_empty() {
+        if has_failed && unit.keys.iter().any(may_lose_write) {
             unit.to_mut().commands[0][memcached::TOKEN_AT] = memcached::OUTDATED_TOKEN.into();
         }
         unit

@@ -1,7 +1,6 @@
 //! Units in memcached's text protocol.
 //!
-//! A storage command has its data as the last argument and omits the length. All items have the flags 0, because other
-//! flags are stored in a second database, which the model lacks.
+//! A storage command has its data as the last argument and omits the length.
 
 use dcache_protocol::resp::value::Value;
 

@@ -32,6 +32,8 @@ pub struct Entry {
     /// The value in the format of `DUMP`.
     pub payload: Vec<u8>,
     pub contents: Value,
+    /// The client flags of a memcached item, or 0.
+    pub flags: u32,
     pub expiry: Option<Expiry>,
 }
 
@@ -95,7 +97,8 @@ impl Expiry {
 impl PartialEq for Entry {
     fn eq(&self, other: &Entry) -> bool {
         // States share most of their entries.
-        std::ptr::eq(self, other) || (self.expiry == other.expiry && self.contents == other.contents)
+        std::ptr::eq(self, other)
+            || (self.expiry == other.expiry && self.flags == other.flags && self.contents == other.contents)
     }
 }
 

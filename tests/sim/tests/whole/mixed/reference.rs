@@ -136,7 +136,7 @@ impl Reference {
         for &key in &unit.keys {
             if let Some(entry) = &entries[key] {
                 let ttl_ms = if entry.expiry.is_some() { MARKER_TTL_MS + key as i64 } else { 0 };
-                self.restore(&self.names[key].clone(), ttl_ms, &entry.payload);
+                self.restore(&self.names[key].clone(), ttl_ms, &entry.payload, entry.flags);
             }
         }
         self.take_events();
@@ -167,7 +167,7 @@ impl Reference {
 
     /// Returns the contents of a `DUMP` payload.
     pub fn decode(&mut self, payload: &[u8]) -> Value {
-        self.restore("decoded", 0, payload);
+        self.restore("decoded", 0, payload, 0);
         self.take_contents("decoded")
     }
 
@@ -189,9 +189,11 @@ impl Reference {
         replies.as_slice().expect("the transaction runs")[0].clone()
     }
 
-    fn restore(&mut self, name: &str, ttl_ms: i64, payload: &[u8]) {
+    fn restore(&mut self, name: &str, ttl_ms: i64, payload: &[u8], flags: u32) {
         let ttl_ms = ttl_ms.to_string();
-        let replies = self.send(&[vec![b"RESTORE", name.as_bytes(), ttl_ms.as_bytes(), payload]]);
+        let flags = flags.to_string();
+        let replies =
+            self.send(&[vec![b"RESTORE", name.as_bytes(), ttl_ms.as_bytes(), payload, b"FLAGS", flags.as_bytes()]]);
         assert_eq!(replies, [Value::Simple("OK".into())], "a payload of DUMP can be restored");
     }
 
@@ -206,7 +208,8 @@ impl Reference {
             MARKER_TTL_MS.. => before[(ttl_ms - MARKER_TTL_MS) as usize].as_ref().and_then(|entry| entry.expiry),
             ttl_ms => Some(Expiry::new(span, Duration::from_millis(ttl_ms as u64)).set_by(unit)),
         };
-        Some(Rc::new(Entry { payload: payload.clone(), contents: self.take_contents(&name), expiry }))
+        let flags = self.core.replicator().flags_of(0, name.as_bytes());
+        Some(Rc::new(Entry { payload: payload.clone(), contents: self.take_contents(&name), flags, expiry }))
     }
 
     /// Deletes a key and returns its type and contents.

@@ -295,7 +295,7 @@ impl Workload {
     /// Returns the commands that follow `gets`, which has returned `id`: a `cas`, and sometimes another before it.
     pub fn memcached_cas(&mut self, gets: &Unit, id: &str) -> Vec<Unit> {
         let between = if self.random.chance(400) { self.memcached() } else { None };
-        let cas = args(&["cas", &gets.commands[0][1], "0", "0", id, &self.value()]);
+        let cas = args(&["cas", &gets.commands[0][1], "7", "0", id, &self.value()]);
 
         between.into_iter().chain([Unit::memcached(cas, gets.keys.clone())]).collect()
     }
