@@ -96,7 +96,9 @@ impl PendingReply {
                 _ => OrderedTarget::Several,
             },
             ReplyPlan::Whole => only_node,
-            ReplyPlan::InOrder(_) => OrderedTarget::KeyOwners(self.origin.epoch),
+            // The request has run on this node, and only its reply waits for the replicas.
+            ReplyPlan::InOrder(_) if self.sub_requests.is_empty() => return self,
+            ReplyPlan::InOrder(_) => only_node,
             _ => OrderedTarget::Several,
         };
 

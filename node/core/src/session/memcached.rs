@@ -32,7 +32,7 @@ use dcache_state::clients::wire_format::{FrameId, REQUEST_MAGIC, WireFormat};
 use dcache_state::monitoring::memcached::MemcachedCounter;
 use dcache_state::monitoring::stages::Stages;
 use dcache_state::monitoring::stats::CommandOutcome;
-use dcache_state::view::View;
+use dcache_state::view::{Owner, View};
 use read::{MemcachedRequest, NextInInput, is_silent};
 use shown::CompletedRequest;
 use std::sync::atomic::Ordering::Relaxed;
@@ -74,6 +74,30 @@ struct KeyCommand<'a> {
     /// The line that follows the per-key replies.
     tail: &'static str,
     is_silent: bool,
+}
+
+/// A request that stands for no [`KeyCommand`].
+enum Keyless {
+    /// The request has this reply, which is usually an error.
+    Reply(&'static str),
+    /// The request concerns the server or the connection.
+    Server,
+}
+
+impl<'a> KeyCommand<'a> {
+    fn row(&self) -> &'static Command {
+        row_of(self.verb, self.args.iter().copied())
+    }
+
+    /// Returns the request for the owner of the first key.
+    fn frame(&self) -> Vec<&'a [u8]> {
+        let mut frame = Vec::with_capacity(self.args.len() + 5);
+        frame.extend([PeerCommand::Memcached.word(), self.keys[0], self.verb]);
+        frame.extend(self.args);
+        frame.extend(self.key_as_sent);
+        frame.extend(self.data);
+        frame
+    }
 }
 
 /// The outcome of one request.
@@ -205,26 +229,24 @@ impl Session {
         Advance { consumed, step, commit_waits: Vec::new(), held: Vec::new() }
     }
 
-    /// Returns whether the request must wait for the client's earlier requests to complete.
-    ///
-    /// Only requests for the same key are ordered. They go to the same node and run there in order, unless one of them
-    /// is being retried or the key has moved. A flush is ordered against all requests.
+    /// Returns whether the request must wait for the client's earlier requests to complete, by the rules of
+    /// `session/order.rs`. A flush is the only server command whose order other clients can observe.
     fn is_memcached_out_of_order(&self, view: &View, request: &MemcachedRequest<'_>) -> bool {
         let is_flush = match &request.frame {
             Some(frame) => Operation::of(frame.id) == Operation::Flush,
             None => request.args.first().is_some_and(|verb| *verb == b"flush_all"),
         };
-        let target = if is_flush { OrderedTarget::Several } else { OrderedTarget::KeyOwners(view.epoch()) };
-        // Zone reads have no ordered destination, but need not wait for each other.
-        let may_be_zone_read = || {
-            self.node.replication().allows_replica_reads()
-                && match &request.frame {
-                    Some(frame) => Operation::of(frame.id) == Operation::Get,
-                    None => request.args.first().is_some_and(|verb| *verb == b"get"),
-                }
+        let target_of = |command: &KeyCommand<'_>| match (command.keys, view.owner(view.slot_in(0, command.keys[0]))) {
+            ([_], Owner::Other(node)) => OrderedTarget::Node(node.id),
+            _ => OrderedTarget::Several,
         };
-        let admits = |is_read| self.state.order.as_ref().is_none_or(|order| order.admits(target, is_read));
-        !(admits(false) || may_be_zone_read() && admits(true))
+
+        let (target, is_read) = match with_key_command(request, |it| (target_of(it), it.row().is_read())) {
+            Ok(bound) => bound,
+            Err(_) if is_flush => (OrderedTarget::Several, false),
+            Err(_) => return false,
+        };
+        self.state.order.as_ref().is_some_and(|order| !order.admits(target, is_read))
     }
 
     /// Continues the key dump. Returns `true` if it yielded to other clients before finishing.
@@ -253,71 +275,27 @@ impl Session {
         }
         let args = &request.args;
         let is_silent = is_silent(args);
-        let mut write_line = |text: &str| {
+        let write_line = |text: &str, out: &mut Vec<u8>| {
             if !is_silent {
                 out.extend_from_slice(text.as_bytes());
             }
             RequestOutcome::Done
         };
-        let Some((&verb, rest)) = args.split_first() else { return write_line(BAD_FORMAT) };
+        let Some((&verb, rest)) = args.split_first() else { return write_line(BAD_FORMAT, out) };
         let rest = if is_silent { &rest[..rest.len() - 1] } else { rest };
         if request.excess > 0 {
             node.memcached.count(MemcachedCounter::TooLarge);
         }
-        let (keys, before): (&[&[u8]], &[&[u8]]) = match (verb, rest) {
-            // An oversized value deletes the old one, as does a value that fails for lack of memory.
-            (b"ms", [_, flags @ ..]) if request.excess > 0 && flags.contains(&&b"b"[..]) => {
-                (&rest[..1], const { &[b"q", TOO_LARGE_HINT.as_bytes(), b"b"] })
-            }
-            (b"set" | b"ms", [_, ..]) if request.excess > 0 => {
-                (&rest[..1], const { &[b"q", TOO_LARGE_HINT.as_bytes()] })
-            }
-            (b"get" | b"gets", keys @ [_, ..]) => (keys, &[]),
-            (b"gat" | b"gats", [expiry, ..]) if parse_integer(expiry).is_none() => return write_line(BAD_EXPIRY),
-            (b"gat" | b"gats", [_]) => return write_line("END\r\n"),
-            (b"gat" | b"gats", [expiry, keys @ ..]) => (keys, std::slice::from_ref(expiry)),
-            _ if request.excess > 0 => return write_line(TOO_LARGE),
-            // One extra argument is ignored, as in memcached.
-            (b"set" | b"add" | b"replace" | b"append" | b"prepend", [_, _, _, _] | [_, _, _, _, _]) => {
-                (&rest[..1], &rest[1..3])
-            }
-            (b"cas", [_, _, _, _, _] | [_, _, _, _, _, _]) => (&rest[..1], &rest[1..5]),
-            (b"cas", _) if request.data.is_some() => return write_line(BAD_FORMAT),
-            (b"incr" | b"decr" | b"touch", [_, _] | [_, _, _]) => (&rest[..1], &rest[1..2]),
-            // Old clients send 0 after the key.
-            (b"delete", [_] | [_, b"0"]) => (&rest[..1], &[]),
-            (b"delete", [_, _] | [_, _, _]) => {
-                return write_line("CLIENT_ERROR bad command line format.  Usage: delete <key> [noreply]\r\n");
-            }
-            (b"mg" | b"ms" | b"md" | b"ma" | b"me", [_, ..]) => (&rest[..1], &rest[1..]),
-            (b"me", []) => return write_line(BAD_FORMAT),
-            (b"mn", _) => return write_line("MN\r\n"),
-            (b"version", _) => return write_line(&format!("VERSION {VERSION}\r\n")),
-            (b"quit", _) => return RequestOutcome::Close,
-            _ => return self.administer(node, view, verb, rest, begun, is_silent, out),
-        };
-        let is_meta = verb.len() == 2;
-        let is_base64 = is_meta && before.contains(&&b"b"[..]);
-        let is_malformed = |key: &&[u8]| key.len() > KEY_BYTES_MAX || key.iter().any(|byte| matches!(byte, 0 | b'\r'));
-        if keys.iter().any(is_malformed) {
-            return write_line(BAD_FORMAT);
+
+        match with_text_command(request, |command| self.run_on_keys(node, view, command, begun, out)) {
+            Ok(outcome) => outcome,
+            Err(Keyless::Reply(text)) => write_line(text, out),
+            Err(Keyless::Server) => match verb {
+                b"version" => write_line(&format!("VERSION {VERSION}\r\n"), out),
+                b"quit" => RequestOutcome::Close,
+                _ => self.administer(node, view, verb, rest, begun, is_silent, out),
+            },
         }
-        let decoded = if is_base64 { decode_base64(keys[0]) } else { None };
-        if is_base64 && decoded.is_none() {
-            return write_line("CLIENT_ERROR error decoding key\r\n");
-        }
-        let as_sent = is_base64.then(|| [b"K", keys[0]].concat());
-        let one = [decoded.as_deref().unwrap_or(keys[0])];
-        let keys: &[&[u8]] = if is_base64 { &one } else { keys };
-        let (verb, tail): (&[u8], _) = match verb {
-            b"get" | b"gets" | b"gat" | b"gats" => (verb, "END\r\n"),
-            _ if request.excess > 0 => (b"md", TOO_LARGE),
-            _ => (verb, ""),
-        };
-        let key_as_sent = as_sent.as_deref();
-        let command =
-            KeyCommand { name: args[0], verb, keys, args: before, key_as_sent, data: request.data, tail, is_silent };
-        self.run_on_keys(node, view, &command, begun, out)
     }
 
     /// Checks the client's permissions, then runs or forwards `command`.
@@ -329,25 +307,20 @@ impl Session {
         begun: Duration,
         out: &mut Vec<u8>,
     ) -> RequestOutcome {
-        let &KeyCommand { name, verb, keys, args, key_as_sent, data, tail, is_silent } = command;
-        let row = row_of(verb, args.iter().copied());
+        let &KeyCommand { name, keys, tail, is_silent, .. } = command;
+        let row = command.row();
         if let Some(denial) = self.deny_keys(node, view, name, row.is_read(), keys) {
             out.extend_from_slice(denial.as_bytes());
             return RequestOutcome::Done;
         }
 
-        let mut frame: Vec<&[u8]> = Vec::with_capacity(args.len() + 5);
-        frame.extend([PeerCommand::Memcached.word(), keys[0], verb]);
-        frame.extend(args);
-        frame.extend(key_as_sent);
-        frame.extend(data);
         self.client.command.store(u32::from(row.id) + 1, Relaxed);
         let origin = self.origin(row, view, begun, is_silent);
         let Some(key_guard) = node.enter_keys(view, self.worker, 0, keys) else {
             return RequestOutcome::NotServing(node.scripts.busy_error());
         };
         let start = out.len();
-        let planned = PendingReply::in_order(node, view, origin, keys, frame, tail, out);
+        let planned = PendingReply::in_order(node, view, origin, keys, command.frame(), tail, out);
         drop(key_guard);
         match planned {
             Ok(Some(pending_reply)) if node.replication().allows_replica_reads() && row.is_read() => {
@@ -361,6 +334,25 @@ impl Session {
             }
             Err(error) => out.extend_from_slice(error_line(&error).as_bytes()),
         }
+
+        let stages = Stages { queue: origin.queue, ..Stages::run(node.now().saturating_sub(begun)) };
+        self.finish_key_command(node, view, command, stages, start, out);
+        RequestOutcome::Done
+    }
+
+    /// Records a command whose reply is at `out[start..]`, and drops that reply if the client has asked for none.
+    fn finish_key_command(
+        &self,
+        node: &Node,
+        view: &View,
+        command: &KeyCommand<'_>,
+        stages: Stages,
+        start: usize,
+        out: &mut Vec<u8>,
+    ) {
+        let &KeyCommand { name, keys, args, data, is_silent, .. } = command;
+        let row = command.row();
+
         let sampler = node.sampler.worker(self.worker);
         if let Some(weight) = sampler.sample() {
             let bytes_in = args.iter().chain(keys).chain(&data).map(|arg| arg.len()).sum();
@@ -372,7 +364,6 @@ impl Session {
             out.truncate(start);
         }
 
-        let stages = Stages { queue: origin.queue, ..Stages::run(node.now().saturating_sub(begun)) };
         let stats = node.stats().worker(self.worker);
         let row = usize::from(row.id);
         stats.count(row, CommandOutcome::Replied, 1);
@@ -380,7 +371,6 @@ impl Session {
         if node.is_observed(&stages) {
             self.show(node, &CompletedRequest { verb: name, keys, data, stages });
         }
-        RequestOutcome::Done
     }
 
     /// Diverts a `get` to the replicas in this node's zone, if its namespaces allow that. The other reads need the primary:
@@ -420,6 +410,75 @@ impl Session {
             is_memcached: true,
         }
     }
+}
+
+/// Calls `run` with the command that a request stands for, if it operates on keys.
+fn with_key_command<T>(request: &MemcachedRequest<'_>, run: impl FnOnce(&KeyCommand<'_>) -> T) -> Result<T, Keyless> {
+    match &request.frame {
+        Some(frame) => frame.with_key_command(request, run),
+        None => with_text_command(request, run),
+    }
+}
+
+fn with_text_command<T>(request: &MemcachedRequest<'_>, run: impl FnOnce(&KeyCommand<'_>) -> T) -> Result<T, Keyless> {
+    let args = &request.args;
+    let is_silent = is_silent(args);
+    let (&verb, rest) = args.split_first().ok_or(Keyless::Reply(BAD_FORMAT))?;
+    let rest = &rest[..rest.len() - usize::from(is_silent)];
+
+    let (keys, before): (&[&[u8]], &[&[u8]]) = match (verb, rest) {
+        // An oversized value deletes the old one, as does a value that fails for lack of memory.
+        (b"ms", [_, flags @ ..]) if request.excess > 0 && flags.contains(&&b"b"[..]) => {
+            (&rest[..1], const { &[b"q", TOO_LARGE_HINT.as_bytes(), b"b"] })
+        }
+        (b"set" | b"ms", [_, ..]) if request.excess > 0 => (&rest[..1], const { &[b"q", TOO_LARGE_HINT.as_bytes()] }),
+        (b"get" | b"gets", keys @ [_, ..]) => (keys, &[]),
+        (b"gat" | b"gats", [expiry, ..]) if parse_integer(expiry).is_none() => return Err(Keyless::Reply(BAD_EXPIRY)),
+        (b"gat" | b"gats", [_]) => return Err(Keyless::Reply("END\r\n")),
+        (b"gat" | b"gats", [expiry, keys @ ..]) => (keys, std::slice::from_ref(expiry)),
+        _ if request.excess > 0 => return Err(Keyless::Reply(TOO_LARGE)),
+        // One extra argument is ignored, as in memcached.
+        (b"set" | b"add" | b"replace" | b"append" | b"prepend", [_, _, _, _] | [_, _, _, _, _]) => {
+            (&rest[..1], &rest[1..3])
+        }
+        (b"cas", [_, _, _, _, _] | [_, _, _, _, _, _]) => (&rest[..1], &rest[1..5]),
+        (b"cas", _) if request.data.is_some() => return Err(Keyless::Reply(BAD_FORMAT)),
+        (b"incr" | b"decr" | b"touch", [_, _] | [_, _, _]) => (&rest[..1], &rest[1..2]),
+        // Old clients send 0 after the key.
+        (b"delete", [_] | [_, b"0"]) => (&rest[..1], &[]),
+        (b"delete", [_, _] | [_, _, _]) => {
+            return Err(Keyless::Reply("CLIENT_ERROR bad command line format.  Usage: delete <key> [noreply]\r\n"));
+        }
+        (b"mg" | b"ms" | b"md" | b"ma" | b"me", [_, ..]) => (&rest[..1], &rest[1..]),
+        (b"me", []) => return Err(Keyless::Reply(BAD_FORMAT)),
+        (b"mn", _) => return Err(Keyless::Reply("MN\r\n")),
+        _ => return Err(Keyless::Server),
+    };
+
+    let is_meta = verb.len() == 2;
+    let is_base64 = is_meta && before.contains(&&b"b"[..]);
+    let is_malformed = |key: &&[u8]| key.len() > KEY_BYTES_MAX || key.iter().any(|byte| matches!(byte, 0 | b'\r'));
+    if keys.iter().any(is_malformed) {
+        return Err(Keyless::Reply(BAD_FORMAT));
+    }
+
+    let decoded = if is_base64 { decode_base64(keys[0]) } else { None };
+    if is_base64 && decoded.is_none() {
+        return Err(Keyless::Reply("CLIENT_ERROR error decoding key\r\n"));
+    }
+    let as_sent = is_base64.then(|| [b"K", keys[0]].concat());
+    let one = [decoded.as_deref().unwrap_or(keys[0])];
+    let keys: &[&[u8]] = if is_base64 { &one } else { keys };
+
+    let (verb, tail): (&[u8], _) = match verb {
+        b"get" | b"gets" | b"gat" | b"gats" => (verb, "END\r\n"),
+        _ if request.excess > 0 => (b"md", TOO_LARGE),
+        _ => (verb, ""),
+    };
+    let key_as_sent = as_sent.as_deref();
+    let command =
+        KeyCommand { name: args[0], verb, keys, args: before, key_as_sent, data: request.data, tail, is_silent };
+    Ok(run(&command))
 }
 
 /// Decodes a base64 key, with or without padding.

@@ -1,7 +1,7 @@
 //! Tracks a client's outstanding requests and where they run. `session/order.rs` decides which requests may overtake
 //! others.
 
-use dcache_protocol::{Epoch, NodeId};
+use dcache_protocol::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,8 +18,6 @@ pub enum OrderedTarget {
     Node(NodeId),
     /// The queue of scripts for one slot on this node.
     Slot(u16),
-    /// The owner of each key in this epoch. Used for memcached requests, which are ordered only per key.
-    KeyOwners(Epoch),
     /// All nodes. Used for invalidations, which take effect in the order in which they were issued.
     AllNodes,
     /// This node's notification queues, which deliver its messages in order.

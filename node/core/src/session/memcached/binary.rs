@@ -12,7 +12,7 @@
 //! stands for a plain success.
 
 use super::read::{MemcachedRequest, NextInInput};
-use super::{KeyCommand, RequestOutcome, Session};
+use super::{KeyCommand, Keyless, RequestOutcome, Session};
 use crate::memcached::TOO_LARGE_HINT;
 use crate::memcached::binary::{NO_SASL_LOGIN, Operation, split_at_byte};
 use crate::memcached::{FROM_BINARY, KEY_BYTES_MAX, TOO_LARGE, VALUE_BYTES_MAX, VERSION};
@@ -117,28 +117,14 @@ impl Session {
             }
             Operation::Stat => ("NOT_FOUND\r\n", RequestOutcome::Done),
             _ => {
-                let (name, mut verb, mut args) = frame.text_command();
-                let mut tail = "";
                 if request.excess > 0 {
                     node.memcached.count(MemcachedCounter::TooLarge);
-                    if operation != Operation::Set || frame.cas != 0 {
-                        out.extend_from_slice(TOO_LARGE.as_bytes());
-                        return RequestOutcome::Done;
-                    }
-                    // Delete the old value, so that clients do not mistake it for the new one.
-                    (verb, args, tail) = ("md", format!("q {TOO_LARGE_HINT}"), TOO_LARGE);
                 }
-                let command = KeyCommand {
-                    name: name.as_bytes(),
-                    verb: verb.as_bytes(),
-                    keys: &[frame.key],
-                    args: &words(args.as_bytes()),
-                    key_as_sent: None,
-                    data: request.data.filter(|_| verb == "ms"),
-                    tail: if matches!(operation, Operation::Get | Operation::GetAndTouch) { "END\r\n" } else { tail },
-                    is_silent: false,
-                };
-                return self.run_on_keys(node, view, &command, begun, out);
+                match frame.with_key_command(request, |command| self.run_on_keys(node, view, command, begun, out)) {
+                    Ok(outcome) => return outcome,
+                    Err(Keyless::Reply(reply)) => (reply, RequestOutcome::Done),
+                    Err(Keyless::Server) => unreachable!("all other operations have a key"),
+                }
             }
         };
         out.extend_from_slice(reply.as_bytes());
@@ -147,13 +133,43 @@ impl Session {
 }
 
 impl Frame<'_> {
-    /// Returns the `name`, `verb` and `args` of the [`KeyCommand`] for a request that operates on a key.
-    fn text_command(&self) -> (&'static str, &'static str, String) {
+    /// Calls `run` with the command that this frame of `request` stands for, if it operates on a key.
+    pub(super) fn with_key_command<T>(
+        &self,
+        request: &MemcachedRequest<'_>,
+        run: impl FnOnce(&KeyCommand<'_>) -> T,
+    ) -> Result<T, Keyless> {
+        let operation = Operation::of(self.id);
+        let (name, mut verb, mut args) = self.text_command().ok_or(Keyless::Server)?;
+        let mut tail = if matches!(operation, Operation::Get | Operation::GetAndTouch) { "END\r\n" } else { "" };
+
+        if request.excess > 0 {
+            if operation != Operation::Set || self.cas != 0 {
+                return Err(Keyless::Reply(TOO_LARGE));
+            }
+            // Delete the old value, so that clients do not mistake it for the new one.
+            (verb, args, tail) = ("md", format!("q {TOO_LARGE_HINT}"), TOO_LARGE);
+        }
+
+        Ok(run(&KeyCommand {
+            name: name.as_bytes(),
+            verb: verb.as_bytes(),
+            keys: &[self.key],
+            args: &words(args.as_bytes()),
+            key_as_sent: None,
+            data: request.data.filter(|_| verb == "ms"),
+            tail,
+            is_silent: false,
+        }))
+    }
+
+    /// Returns the `name`, `verb` and `args` of the [`KeyCommand`], if the request operates on a key.
+    fn text_command(&self) -> Option<(&'static str, &'static str, String)> {
         use Operation::*;
         let operation = Operation::of(self.id);
         let extra = |from: usize, to: usize| big_endian(self.extras.get(from..to).unwrap_or_default());
         let cas = if self.cas == 0 { String::new() } else { format!("C{}", self.cas) };
-        match operation {
+        Some(match operation {
             Get => ("get", "gets", String::new()),
             GetAndTouch => ("gat", "gats", extra(0, 4).to_string()),
             Touch => ("touch", "touch", format!("{} {FROM_BINARY}", extra(0, 4))),
@@ -166,7 +182,7 @@ impl Frame<'_> {
                 let create = if expiry == MUST_EXIST { String::new() } else { format!(" J{initial} N{expiry}") };
                 ("incr", "ma", format!("v c M{mode} D{delta}{create} {cas}"))
             }
-            _ => {
+            Set | Add | Replace | Append | Prepend => {
                 // With a CAS ID, add and replace are a compare-and-swap, as in memcached.
                 let (name, mode) = match (operation, self.cas) {
                     (Append, _) => ("append", 'A'),
@@ -177,7 +193,8 @@ impl Frame<'_> {
                 };
                 (name, "ms", format!("{FROM_BINARY} c M{mode} F{} T{} {cas}", extra(0, 4), extra(4, 8)))
             }
-        }
+            _ => return None,
+        })
     }
 }
 

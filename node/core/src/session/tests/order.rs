@@ -99,6 +99,31 @@ fn requests_overlap_only_if_reordering_is_unobservable() {
 }
 
 #[test]
+fn memcached_requests_overlap_only_if_reordering_is_unobservable() {
+    let cluster = Cluster::new(3);
+    let sequences: &[(&[&str], usize)] = &[
+        (&["set ONE 0 0 1\r\n1", "incr ONE+ 1", "get ONE", "mn", "delete ONE+"], 5),
+        (&["set ONE 0 0 1\r\n1", "set TWO 0 0 1\r\n1"], 1),
+        (&["delete ONE noreply", "delete HERE"], 1),
+        (&["delete ONE", "get TWO"], 1),
+        (&["delete ONE", "get ONE HERE"], 1),
+        (&["delete ONE", "flush_all"], 1),
+        (&["get ONE", "mg TWO v", "gets HERE", "get ONE TWO HERE", "delete ONE"], 4),
+        (&["get ONE", "gat 5 TWO"], 1),
+    ];
+
+    for &(requests, consumed) in sequences {
+        let lines: Vec<String> = requests.iter().copied().map(with_keys).collect();
+        let expected: String = lines[consumed..].iter().map(|line| format!("{line}\r\n")).collect();
+
+        for feed in [Feed::OneByOne, Feed::Pipeline] {
+            let mut client = cluster.client(0, ListenerKind::Memcached);
+            assert_eq!(in_progress(&mut client, feed, &lines).1, expected, "{feed:?} {requests:?}");
+        }
+    }
+}
+
+#[test]
 fn pipeline_agrees_with_awaiting_each_reply() {
     let read_all = with_keys("MGET HERE ONE ONE+ TWO");
     for &(requests, ..) in SEQUENCES {

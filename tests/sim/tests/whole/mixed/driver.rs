@@ -118,9 +118,9 @@ impl Client {
     /// Sends requests at once. Returns `None` if the connection closes before all have a reply.
     pub async fn send(&mut self, requests: &[Args]) -> Option<Vec<Value>> {
         if self.port == ListenerKind::Memcached {
-            debug_assert_eq!(requests.len(), 1, "memcached requests are ordered only per key");
-            let response = self.connection.send_memcached(&memcached::encode(&requests[0]), REQUEST_TIMEOUT).await?;
-            return Some(vec![memcached::parse(&response)]);
+            let bytes: Vec<u8> = requests.iter().flat_map(|request| memcached::encode(request)).collect();
+            let response = self.connection.send_memcached(&bytes, REQUEST_TIMEOUT).await?;
+            return Some(memcached::parse_each(&response, requests.len()));
         }
 
         self.connection.send(requests, REQUEST_TIMEOUT).await
@@ -404,10 +404,15 @@ impl Driver {
         Client::open(&self.world, &self.avoided, ListenerKind::Memcached)
     }
 
-    /// Sends a memcached command. A hit of `gets` is followed by a `cas`, sometimes after another command.
+    /// Sends memcached commands. A hit of `gets` is followed by a `cas`, sometimes after another command.
     async fn run_memcached(&mut self) -> Checked {
         let Some(unit) = self.workload.memcached() else { return Ok(()) };
         let Some(mut client) = self.connect_for(&unit).await else { return Ok(()) };
+
+        if self.world.random(0..3) == 0 {
+            let writes = self.workload.memcached_writes();
+            return self.run_units(&mut client, &writes).await.map(drop);
+        }
 
         let outcomes = self.run_units(&mut client, std::slice::from_ref(&unit)).await?;
         let [Outcome::Replied(reply)] = &outcomes[..] else { return Ok(()) };

@@ -44,6 +44,14 @@ pub fn parse(response: &[u8]) -> Value {
     }
 }
 
+/// Like [`parse`], for a pipeline of `count` commands. If there are several, each response must have one line.
+pub fn parse_each(responses: &[u8], count: usize) -> Vec<Value> {
+    match count {
+        1 => vec![parse(responses)],
+        _ => responses.split_inclusive(|byte| *byte == b'\n').map(parse).collect(),
+    }
+}
+
 /// Returns the CAS ID in the reply to `gets`, if it is a hit.
 pub fn cas_id(reply: &Value) -> Option<String> {
     let header = std::str::from_utf8(reply.as_slice()?.first()?.as_bytes()?).ok()?;

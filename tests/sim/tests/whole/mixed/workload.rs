@@ -292,6 +292,16 @@ impl Workload {
         Some(Unit::memcached(command, std::mem::take(&mut self.used)))
     }
 
+    /// Returns a pipeline of memcached commands whose responses have one line.
+    pub fn memcached_writes(&mut self) -> Vec<Unit> {
+        let mut units = Vec::new();
+        for _ in 0..self.random.within(3..12) {
+            self.recent = self.random.within(0..KEYS as u64) as usize;
+            units.extend(self.memcached().filter(|unit| !unit.commands[0][0].starts_with('g')));
+        }
+        units
+    }
+
     /// Returns the commands that follow `gets`, which has returned `id`: a `cas`, and sometimes another before it.
     pub fn memcached_cas(&mut self, gets: &Unit, id: &str) -> Vec<Unit> {
         let between = if self.random.chance(400) { self.memcached() } else { None };
