@@ -570,7 +570,7 @@ impl Session {
 
     /// Returns whether [`Session::advance`] must be called again to complete requests that have begun to take effect.
     pub fn has_unfinished_work(&self) -> bool {
-        self.state.unfinished_exec.is_some() || self.pipelining.is_active()
+        self.state.unfinished_exec.is_some() || self.pipelining.is_active() || self.reading.has_run()
     }
 
     /// Returns whether the client is in a transaction or watches keys, so that it could not continue on a new connection.

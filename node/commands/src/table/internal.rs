@@ -4,7 +4,7 @@
 
 use super::row::{docs, keys, row};
 use super::streams::STREAMS;
-use crate::{Categories, Command, Dispatch, Docs, Flags, KeySpec, Routing};
+use crate::{Categories, Command, Dispatch, Docs, Flags, Handler, KeySpec, Routing};
 use dcache_keyspace::internal::{self, MISS, PEEK, PUT, REMOVE, XPROBE};
 use dcache_keyspace::stream::read;
 
@@ -12,6 +12,7 @@ use dcache_keyspace::stream::read;
 const DOCS: Docs = docs("generic", "", "", "", &[]);
 
 const READ: &[KeySpec] = &[keys(1, 0, 1, &["RO"])];
+const WRITE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "access", "update"])];
 const WRAPPED_READ: &[KeySpec] = &[keys(3, 0, 1, &["RO", "access"])];
 const WRAPPED_WRITE: &[KeySpec] = &[keys(3, 0, 1, &["OW", "update"])];
 
@@ -28,6 +29,16 @@ pub(super) const ROWS: &[Command] = &[
         Dispatch::Keys(internal::write),
     ),
     row(REMOVE, 4, Flags::WRITE, Categories::NONE, WRAPPED_WRITE, DOCS, Dispatch::Keys(internal::write)),
+    // A memcached write in a run.
+    row(
+        "dcache.memcached",
+        -3,
+        Flags::WRITE.or(Flags::DENYOOM),
+        Categories::NONE,
+        WRITE,
+        DOCS,
+        Dispatch::Node(Handler::Memcached),
+    ),
     Command {
         routing: Routing::Sequential,
         ..row(

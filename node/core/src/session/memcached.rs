@@ -5,12 +5,13 @@
 //! ```
 //!
 //! `read.rs` parses text input, `binary.rs` maps binary requests onto text commands, and `admin.rs` handles the server
-//! commands. The first byte of a connection selects its protocol.
+//! commands. `run.rs` forwards pipelined writes together. The first byte of a connection selects its protocol.
 
 mod admin;
 mod binary;
 mod login;
 mod read;
+mod run;
 mod shown;
 
 use super::{Advance, OUTPUT_BYTES_MAX, Session, Step};
@@ -52,9 +53,15 @@ pub(super) struct InputState {
     dump: Option<Dump>,
     /// The first byte that the client sent.
     first_byte: Option<u8>,
+    runs: run::Runs,
 }
 
 impl InputState {
+    /// Returns whether requests of a run have no reply in the output yet.
+    pub fn has_run(&self) -> bool {
+        self.runs.is_active()
+    }
+
     fn is_binary(&self) -> bool {
         self.first_byte == Some(REQUEST_MAGIC)
     }
@@ -137,8 +144,11 @@ impl Session {
         self.reading.first_byte = self.reading.first_byte.or(input.first().copied());
 
         let step = loop {
-            if self.state.closing || self.client.is_killed() || self.client.is_ending() {
+            if (self.state.closing || self.client.is_killed() || self.client.is_ending()) && !self.reading.has_run() {
                 break Step::Close;
+            }
+            if !self.receive_run(&view) {
+                break Step::Waiting;
             }
             if out.len() >= OUTPUT_BYTES_MAX {
                 break Step::OutputFull;
@@ -183,10 +193,14 @@ impl Session {
             if self.state.has_open_requests() && self.is_memcached_out_of_order(&view, &request) {
                 break Step::Waiting;
             }
+            if let Some(step) = self.start_run(node, &view, rest, length) {
+                break step;
+            }
 
             let begun = node.now();
             let start = out.len();
             let outcome = match &request.frame {
+                _ if self.reply_from_run(node, &view, &request, out) => RequestOutcome::Done,
                 Some(frame) => self.run_binary(node, &view, &request, frame, begun, out),
                 None => self.run_memcached(node, &view, &request, begun, out),
             };

@@ -45,7 +45,7 @@ const PART_BYTES_RESERVED: usize = 4 << 10;
 pub(super) struct Pipelining {
     sent: Option<Box<Sent>>,
     /// Number of units to forward at once, if the last attempt ran fewer than it sent.
-    window: Option<usize>,
+    pub window: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl Pipelining {
     }
 
     /// Adapts the limit after an attempt in which the first `complete` of `count` units ran.
-    fn adapt_window(&mut self, complete: usize, count: usize) {
+    pub fn adapt_window(&mut self, complete: usize, count: usize) {
         self.window = match complete < count {
             true => Some((2 * complete).max(UNITS_MIN)),
             false => self.window.map(|window| 2 * window).filter(|window| *window < UNITS_MAX),

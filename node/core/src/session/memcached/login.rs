@@ -123,19 +123,22 @@ impl Session {
             return None;
         }
 
-        keys.iter().find_map(|&key| {
-            let request: &[&[u8]] = match verb {
-                _ if is_read => &[b"GET", key],
-                b"gat" | b"gats" | b"mg" => &[b"GETEX", key],
-                b"set" | b"add" | b"replace" | b"cas" => &[b"SET", key, b"x"],
-                b"append" | b"prepend" => &[b"APPEND", key, b"x"],
-                b"incr" | b"decr" | b"ma" => &[b"INCRBY", key, b"1"],
-                b"touch" => &[b"EXPIRE", key, b"1"],
-                b"delete" | b"md" => &[b"DEL", key],
-                // `ms` can return the item's metadata, so it needs both read and write access.
-                _ => &[b"SET", key, b"x", b"GET"],
-            };
-            self.deny(node, view, request)
+        keys.iter().find_map(|key| with_redis_request(verb, is_read, key, |request| self.deny(node, view, request)))
+    }
+
+    /// Returns whether [`Session::deny_keys`] would accept a write of `key`. A denial is not logged.
+    pub(super) fn may_write(&self, node: &Node, view: &View, verb: &[u8], key: &[u8]) -> bool {
+        with_redis_request(verb, false, key, |request| {
+            if node.config.renames.hides(request[0]) {
+                return false;
+            }
+
+            let AccessChecks::Permissions(user) = &self.state.access.limits else { return true };
+            let mut encoded = Vec::new();
+            encode_request(request, &mut encoded);
+
+            let scope = Scope::new(view.by_key(), 0);
+            with_request(&encoded, |command, args| user.check(command, args, scope).is_ok()) == Some(true)
         })
     }
 
@@ -171,4 +174,20 @@ impl Session {
         };
         with_request(&encoded, denial).flatten()
     }
+}
+
+/// Calls `check` with the Redis request whose permissions `verb` needs for `key`.
+fn with_redis_request<T>(verb: &[u8], is_read: bool, key: &[u8], check: impl FnOnce(&[&[u8]]) -> T) -> T {
+    let request: &[&[u8]] = match verb {
+        _ if is_read => &[b"GET", key],
+        b"gat" | b"gats" | b"mg" => &[b"GETEX", key],
+        b"set" | b"add" | b"replace" | b"cas" => &[b"SET", key, b"x"],
+        b"append" | b"prepend" => &[b"APPEND", key, b"x"],
+        b"incr" | b"decr" | b"ma" => &[b"INCRBY", key, b"1"],
+        b"touch" => &[b"EXPIRE", key, b"1"],
+        b"delete" | b"md" => &[b"DEL", key],
+        // `ms` can return the item's metadata, so it needs both read and write access.
+        _ => &[b"SET", key, b"x", b"GET"],
+    };
+    check(request)
 }

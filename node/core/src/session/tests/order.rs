@@ -124,6 +124,66 @@ fn memcached_requests_overlap_only_if_reordering_is_unobservable() {
 }
 
 #[test]
+fn scattered_memcached_writes_share_a_round() {
+    let writes = [
+        "set HERE 1 0 1|1|",
+        "set ONE 2 0 1 noreply|2|",
+        "ms TWO 1 F3 q|3|",
+        "add ONE 0 0 1|x|",
+        "incr TWO 5|",
+        "ma HERE q v|",
+        "md ONE+ q|",
+        "append ONE 0 0 1|x|",
+        "incr ONE 1|",
+        "ms TWO 1 ME q O7|x|",
+        "touch HERE 100|",
+    ];
+    let read_all = with_keys("get HERE ONE TWO|");
+
+    for level in [dcache_protocol::level::LEVEL_OLDEST, dcache_protocol::LEVEL] {
+        let mut metadata = crate::tests::fixture::metadata(3);
+        metadata.level = level;
+        let clusters =
+            [(); 2].map(|()| Cluster::of((0..3).map(|n| crate::tests::fixture::node(n, &metadata)).collect()));
+        let mut awaiting = clusters[0].client(0, ListenerKind::Memcached);
+        let mut pipelining = clusters[1].client(0, ListenerKind::Memcached);
+
+        let expected: String = writes.iter().map(|line| awaiting.memcached(&with_keys(line))).collect();
+        assert_eq!(pipelining.memcached(&with_keys(&writes.concat())), expected);
+
+        // The previous release cannot run them in a round.
+        let has_few_messages = clusters[1].carried.get() < clusters[0].carried.get();
+        assert_eq!(has_few_messages, level == dcache_protocol::LEVEL);
+        assert_eq!(pipelining.memcached(&read_all), awaiting.memcached(&read_all));
+    }
+}
+
+#[test]
+fn memcached_run_stops_at_a_held_key() {
+    let cluster = Cluster::new(3);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
+    let get = |key: &str| cluster.client(0, ListenerKind::Gateway).request(&with_keys(&format!("GET {key}")));
+    let held = crate::tests::fixture::hold(&cluster.nodes[2], &with_keys("TWO"));
+
+    let mut input = with_keys("set ONE 0 0 1|1|set TWO 0 0 1|2|set HERE 0 0 1|3|").replace('|', "\r\n");
+    let mut out = Vec::new();
+    let Step::Forward(run) = client.session.advance(&client.node, input.as_bytes(), &mut out).step else {
+        panic!("expected a run")
+    };
+    cluster.finish(&client.node, *run, &mut out);
+
+    let advance = client.session.advance(&client.node, input.as_bytes(), &mut out);
+    let Step::Forward(second) = advance.step else { panic!("expected the request at the cut") };
+    assert_eq!(out, b"STORED\r\n");
+    assert_eq!([get("ONE"), get("HERE")], ["$1|1|", "$-1|"]);
+
+    drop(held);
+    cluster.finish(&client.node, *second, &mut out);
+    out.extend(client.send(input.split_off(advance.consumed).as_bytes()));
+    assert_eq!(out, b"STORED\r\n".repeat(3));
+}
+
+#[test]
 fn pipeline_agrees_with_awaiting_each_reply() {
     let read_all = with_keys("MGET HERE ONE ONE+ TWO");
     for &(requests, ..) in SEQUENCES {
