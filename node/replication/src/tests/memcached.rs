@@ -146,6 +146,16 @@ fn scan_carries_items_of_any_size() {
     }
 }
 
+/// The hash is the CAS ID that release 0.3.0 reports for this value.
+#[test]
+fn note_has_the_encoding_of_the_previous_release() {
+    let stored = [&[7, 0, 0, 0][..], &[99, 0, 0, 0, 0, 0, 0, 0], &[1], &5758987431382177385_u64.to_le_bytes()].concat();
+    let note = Note::new(ITEM, b"hello world");
+
+    assert_eq!(note.encode()[..], stored);
+    assert_eq!(Note::decode(&stored), Some(note));
+}
+
 #[test]
 fn note_applies_whenever_its_value_is_stored() {
     let encoded = Note::new(ITEM, b"0123456789").encode();

@@ -88,6 +88,17 @@ fn connect(cluster: &Cluster) -> Caller<'_> {
 }
 
 #[test]
+fn scattered_writes_share_a_round() {
+    let cluster = Cluster::new(3);
+    let mut client = connect(&cluster);
+    let writes = [(SETQ, 0), (SET, 1), (ADDQ, 2), (ADDQ, 1), (REPLACEQ, 0)];
+    let frames = writes.map(|(opcode, node)| frame(opcode, FLAGS, &key_of(node, 3, 0), "v"));
+
+    assert_eq!(decode(&client.send(&frames.concat())), [SUCCESS, EXISTS].join("\n"));
+    assert_eq!(call(&mut client, GET, b"", &key_of(2, 3, 0), ""), "00/flag//v");
+}
+
+#[test]
 fn key_commands_reply_like_memcached_on_any_node() {
     let cluster = Cluster::new(3);
     let (creating, existing) = (counter(2, 7, 0), counter(100, 7, u32::MAX));
