@@ -116,9 +116,9 @@ impl Client {
     /// Sends requests at once. Returns `None` if the connection closes before all have a reply.
     pub async fn send(&mut self, requests: &[Args]) -> Option<Vec<Value>> {
         if self.port == ListenerKind::Memcached {
-            debug_assert_eq!(requests.len(), 1, "memcached requests are ordered only per key");
-            let response = self.connection.send_memcached(&memcached::encode(&requests[0]), REQUEST_TIMEOUT).await?;
-            return Some(vec![memcached::parse(&response)]);
+            let bytes: Vec<u8> = requests.iter().flat_map(|request| memcached::encode(request)).collect();
+            let response = self.connection.send_memcached(&bytes, REQUEST_TIMEOUT).await?;
+            return Some(memcached::parse_each(&response, requests.len()));
         }
 
         self.connection.send(requests, REQUEST_TIMEOUT).await
@@ -365,7 +365,7 @@ impl Driver {
         }
 
         for (unit, outcome) in units.iter().zip(&outcomes) {
-            let unit = &*self.with_token_after_takeover(unit, outcome);
+            let unit = &*self.with_lost_token(unit, outcome, &permits);
             self.note_outcome(client, unit, outcome)?;
             self.oracle.check(unit, outcome, self.context(client, unit, outcome, span, &permits))?;
             self.observers.expect_events(self.oracle.events.take(), unit, &self.workload.keys);
@@ -375,11 +375,17 @@ impl Driver {
         Ok(outcomes)
     }
 
-    /// Lets a `cas` fail during an incident, because a new primary does not know the default IDs of the old one.
-    fn with_token_after_takeover<'a>(&self, unit: &'a Unit, outcome: &Outcome) -> Cow<'a, Unit> {
+    /// Lets a `cas` fail if the write that stored its token may be lost. The model has no tokens that it could roll back.
+    fn with_lost_token<'a>(&self, unit: &'a Unit, outcome: &Outcome, permits: &[Permit]) -> Cow<'a, Unit> {
+        let may_lose_write = |key: &usize| {
+            let permit = permits[*key];
+            let is_eventual = self.causes.spec(*key).consistency != Consistency::Strong;
+            permit.reloaded.is_some() || permit.may_rewind || (permit.may_lose_latest && is_eventual)
+        };
+
         let mut unit = Cow::Borrowed(unit);
         let has_failed = unit.form == Form::Memcached && *outcome == Outcome::Replied(memcached::parse(b"EXISTS\r\n"));
-        if has_failed && !self.causes.incidents.is_empty() {
+        if has_failed && unit.keys.iter().any(may_lose_write) {
             unit.to_mut().commands[0][memcached::TOKEN_AT] = memcached::OUTDATED_TOKEN.into();
         }
         unit
@@ -395,10 +401,15 @@ impl Driver {
         Client::open(&self.world, &self.avoided, ListenerKind::Memcached)
     }
 
-    /// Sends a memcached command. A hit of `gets` is followed by a `cas`, sometimes after another command.
+    /// Sends memcached commands. A hit of `gets` is followed by a `cas`, sometimes after another command.
     async fn run_memcached(&mut self) -> Checked {
         let Some(unit) = self.workload.memcached() else { return Ok(()) };
         let Some(mut client) = self.connect_for(&unit).await else { return Ok(()) };
+
+        if self.world.random(0..3) == 0 {
+            let writes = self.workload.memcached_writes();
+            return self.run_units(&mut client, &writes).await.map(drop);
+        }
 
         let outcomes = self.run_units(&mut client, std::slice::from_ref(&unit)).await?;
         let [Outcome::Replied(reply)] = &outcomes[..] else { return Ok(()) };

@@ -1,7 +1,6 @@
 //! Units in memcached's text protocol.
 //!
-//! A storage command has its data as the last argument and omits the length. All items have the flags 0, because other
-//! flags are stored in a second database, which the model lacks.
+//! A storage command has its data as the last argument and omits the length.
 
 use dcache_protocol::resp::value::Value;
 
@@ -42,6 +41,14 @@ pub fn parse(response: &[u8]) -> Value {
     match lines.clone().find_map(failure_in) {
         Some(failure) => Value::Error(failure),
         None => Value::Array(lines.map(|line| Value::Bulk(line.to_vec())).collect()),
+    }
+}
+
+/// Like [`parse`], for a pipeline of `count` commands. If there are several, each response must have one line.
+pub fn parse_each(responses: &[u8], count: usize) -> Vec<Value> {
+    match count {
+        1 => vec![parse(responses)],
+        _ => responses.split_inclusive(|byte| *byte == b'\n').map(parse).collect(),
     }
 }
 
