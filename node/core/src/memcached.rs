@@ -52,6 +52,10 @@ pub(crate) const FROM_BINARY: &str = "binary";
 /// Marks the `md` that stands for an oversized write, and replies nothing. To any other server, it is a hint for proxies.
 pub(crate) const TOO_LARGE_HINT: &str = "Ltoo-large";
 
+/// The internal command for a read in a run, and the end of its reply. A round would take an empty reply for a lost one.
+pub(crate) const READ_IN_RUN: &[u8] = b"dcache.memcached-read";
+pub(crate) const READ_END: &[u8] = b".";
+
 /// Maximum length of a key, in bytes.
 pub(crate) const KEY_BYTES_MAX: usize = 250;
 
@@ -151,19 +155,22 @@ pub(crate) fn run(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let flag = context.reply.buffered();
     let ran = Item::new(context).run();
     match ran {
-        Ok(()) => Ok(()),
+        Ok(()) => {}
         Err(MemcachedError::Client(text)) => {
             context.reply.truncate(flag);
             context.reply.raw(text.as_bytes());
-            Ok(())
         }
-        Err(MemcachedError::Server(error)) if matches!(error, WireError::NotServing | WireError::NoLease) => Err(error),
+        Err(MemcachedError::Server(error @ (WireError::NotServing | WireError::NoLease))) => return Err(error),
         Err(MemcachedError::Server(error)) => {
             context.reply.truncate(flag);
             context.reply.raw(error_line(&error).as_bytes());
-            Ok(())
         }
     }
+
+    if context.arg(0) == READ_IN_RUN {
+        context.reply.raw(READ_END);
+    }
+    Ok(())
 }
 
 /// The execution context of one request on one key.

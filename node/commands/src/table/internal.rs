@@ -29,7 +29,8 @@ pub(super) const ROWS: &[Command] = &[
         Dispatch::Keys(internal::write),
     ),
     row(REMOVE, 4, Flags::WRITE, Categories::NONE, WRAPPED_WRITE, DOCS, Dispatch::Keys(internal::write)),
-    // A memcached write in a run.
+    // A memcached read and a memcached write in a run.
+    row("dcache.memcached-read", -3, Flags::READONLY, Categories::NONE, READ, DOCS, Dispatch::Node(Handler::Memcached)),
     row(
         "dcache.memcached",
         -3,

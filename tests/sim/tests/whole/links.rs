@@ -127,6 +127,14 @@ impl Direction {
             sleep(congested_until - now()).await;
         }
 
+        if let Some((sender, receiver, delay)) = world.net.late_request.get()
+            && self.has_requests
+            && (sender, receiver) == (from, self.to)
+        {
+            world.net.late_request.set(None);
+            sleep(delay).await;
+        }
+
         let deadline = now() + world.setting.failure_timeout.tcp_user_timeout();
         let mut is_discarded = false;
         while !world.net.carry(from, self.to).await {

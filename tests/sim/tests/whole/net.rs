@@ -73,6 +73,8 @@ pub struct Net {
     pub paused_until: Vec<Cell<Duration>>,
     /// The time until which each node's forwarded requests are delayed. Its replies use other connections.
     pub congested_until: Vec<Cell<Duration>>,
+    /// The sender and the receiver of the next request that is delayed, and its delay.
+    pub late_request: Cell<Option<(usize, usize, Duration)>>,
 }
 
 impl Net {
@@ -83,6 +85,7 @@ impl Net {
             loss_per_mille: Cell::new(0),
             slow: Cell::new(MS * 20),
             congested_until: (0..nodes).map(|_| Cell::default()).collect(),
+            late_request: Cell::default(),
             paused_until: (0..nodes).map(|_| Cell::default()).collect(),
         }
     }

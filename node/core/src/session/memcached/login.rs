@@ -126,9 +126,9 @@ impl Session {
         keys.iter().find_map(|key| with_redis_request(verb, is_read, key, |request| self.deny(node, view, request)))
     }
 
-    /// Returns whether [`Session::deny_keys`] would accept a write of `key`. A denial is not logged.
-    pub(super) fn may_write(&self, node: &Node, view: &View, verb: &[u8], key: &[u8]) -> bool {
-        with_redis_request(verb, false, key, |request| {
+    /// Returns whether [`Session::deny_keys`] would accept `key`. A denial is not logged.
+    pub(super) fn may_use(&self, node: &Node, view: &View, verb: &[u8], is_read: bool, key: &[u8]) -> bool {
+        with_redis_request(verb, is_read, key, |request| {
             if node.config.renames.hides(request[0]) {
                 return false;
             }

@@ -1,5 +1,5 @@
-//! Forwards consecutive memcached writes as one run ([`crate::round::pipeline`]), if they are scattered over the nodes.
-//! Each would otherwise wait for the reply to the previous one.
+//! Forwards a memcached write and the single-key requests behind it as one run ([`crate::round::pipeline`]), if they are
+//! scattered over the nodes. Each would otherwise wait for the reply to the previous one.
 //!
 //! As in `session/pipeline.rs`, the requests stay in the input until their replies have arrived. Those that the round
 //! has left over then run in the ordinary way.
@@ -8,7 +8,7 @@ use super::read::{self, MemcachedRequest, NextInInput};
 use super::{KeyCommand, Session, Step, binary, with_key_command};
 use crate::gateway::{self, PendingReply};
 use crate::job::{Job, JobState};
-use crate::memcached::{TOO_LARGE_HINT, error_line, row_of};
+use crate::memcached::{READ_END, READ_IN_RUN, TOO_LARGE_HINT, error_line, row_of};
 use crate::node::Node;
 use crate::round::coordinator::Part;
 use crate::round::pipeline::{BYTES_MAX, Needs, PipelineReplies, Run, UNITS_MAX};
@@ -44,7 +44,7 @@ pub(super) struct Runs {
     ordinary: usize,
 }
 
-/// The writes at the front of the input.
+/// The requests at the front of the input.
 #[derive(Default)]
 struct Survey {
     owners: Vec<NodeId>,
@@ -68,7 +68,11 @@ impl Survey {
 
         let mut request = Vec::new();
         let args: Vec<&[u8]> = command.args.iter().copied().filter(|arg| !is_quiet_flag(command, arg)).collect();
-        encode_request(&KeyCommand { args: &args, ..*command }.frame(), &mut request);
+        let mut frame = KeyCommand { args: &args, ..*command }.frame();
+        if command.row().is_read() {
+            frame[0] = READ_IN_RUN;
+        }
+        encode_request(&frame, &mut request);
 
         let call = Call { index: unit_index(self.owners.len(), false), database: 0, request: &request };
         call.encode(&mut Part::with_capacity(&mut self.parts, owner, || request.len()).work.calls);
@@ -80,7 +84,7 @@ impl Survey {
 }
 
 impl Session {
-    /// Sends the writes at the start of `input` as a run. Returns `None` if the first, which has `first_bytes`, has
+    /// Sends the requests at the start of `input` as a run. Returns `None` if the first, which has `first_bytes`, has
     /// a reply already or must run in the ordinary way.
     pub(super) fn start_run(&mut self, node: &Node, view: &View, input: &[u8], first_bytes: usize) -> Option<Step> {
         if self.reading.has_run() {
@@ -96,7 +100,7 @@ impl Session {
             return None;
         }
 
-        let Survey { owners, parts, is_strong } = self.survey_writes(node, view, input);
+        let Survey { owners, parts, is_strong } = self.survey_run(node, view, input);
         if owners.chunk_by(PartialEq::eq).count() < STRETCHES_MIN {
             self.reading.runs.ordinary = owners.len().saturating_sub(1);
             return None;
@@ -169,8 +173,10 @@ impl Session {
         let start = out.len();
         let finished = with_key_command(request, |command| {
             let is_success = reply.starts_with(b"HD") || reply.starts_with(b"VA");
-            if !(is_success && command.args.iter().any(|arg| is_quiet_flag(command, arg))) {
-                out.extend_from_slice(&reply);
+            match reply.strip_suffix(READ_END) {
+                Some(found) => out.extend(found.iter().chain(command.tail.as_bytes())),
+                None if is_success && command.args.iter().any(|arg| is_quiet_flag(command, arg)) => {}
+                None => out.extend_from_slice(&reply),
             }
 
             if node.replication().allows_replica_reads() {
@@ -183,7 +189,7 @@ impl Session {
         true
     }
 
-    fn survey_writes(&self, node: &Node, view: &View, input: &[u8]) -> Survey {
+    fn survey_run(&self, node: &Node, view: &View, input: &[u8]) -> Survey {
         let mut survey = Survey::default();
         let mut surveyed = 0;
 
@@ -195,8 +201,11 @@ impl Session {
             let NextInInput::Request(request, length) = next else { break };
 
             surveyed += length;
-            let add =
-                |command: &KeyCommand<'_>| self.may_join_run(node, view, command) && survey.add(node, view, command);
+            let add = |command: &KeyCommand<'_>| {
+                // Reads need not wait for each other, so none starts a run.
+                let may_be_next = !survey.owners.is_empty() || !command.row().is_read();
+                may_be_next && self.may_join_run(node, view, command) && survey.add(node, view, command)
+            };
             if surveyed > BYTES_MAX || request.excess > 0 || !with_key_command(&request, add).unwrap_or(false) {
                 break;
             }
@@ -204,15 +213,16 @@ impl Session {
         survey
     }
 
-    /// Returns whether a command is a permitted write with a short reply. The reply must not be empty, because a round
-    /// takes that for a lost one.
+    /// Returns whether a command is permitted, has one key, and always has a reply in a run.
     fn may_join_run(&self, node: &Node, view: &View, command: &KeyCommand<'_>) -> bool {
-        let is_short_write = match command.verb {
-            b"get" | b"gets" | b"gat" | b"gats" | b"mg" | b"me" => false,
+        let is_read = command.row().is_read();
+        let fits = match command.verb {
+            _ if is_read => command.keys.len() == 1 && !node.replication().allows_replica_reads(),
+            b"gat" | b"gats" | b"mg" => false,
             _ if command.args.contains(&TOO_LARGE_HINT.as_bytes()) => false,
             _ => command.args.iter().filter(|arg| is_quiet_flag(command, arg)).count() <= 1,
         };
-        is_short_write && self.may_write(node, view, command.name, command.keys[0])
+        fits && self.may_use(node, view, command.name, is_read, command.keys[0])
     }
 }
 

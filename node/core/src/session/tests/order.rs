@@ -131,6 +131,10 @@ fn scattered_memcached_writes_share_a_round() {
         "ms TWO 1 F3 q|3|",
         "add ONE 0 0 1|x|",
         "incr TWO 5|",
+        "get ONE|",
+        "get ONE+|",
+        "mg ONE+ v q|",
+        "mg TWO v f|",
         "ma HERE q v|",
         "md ONE+ q|",
         "append ONE 0 0 1|x|",
@@ -154,6 +158,7 @@ fn scattered_memcached_writes_share_a_round() {
         // The previous release cannot run them in a round.
         let has_few_messages = clusters[1].carried.get() < clusters[0].carried.get();
         assert_eq!(has_few_messages, level == dcache_protocol::LEVEL);
+        assert!(!has_few_messages || clusters[1].carried.get() <= 4, "the reads are part of the round");
         assert_eq!(pipelining.memcached(&read_all), awaiting.memcached(&read_all));
     }
 }

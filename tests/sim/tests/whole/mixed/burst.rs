@@ -83,8 +83,16 @@ impl Driver {
             clients.push(client);
         }
 
+        // The writes can overtake the first read only if it is slow.
+        let view = clients[0].connection.process.core.view();
+        let primary = view.metadata.of_slot(view.slot_in(0, reads[0].commands[0][1].as_bytes())).primary;
+        let owner = primary.and_then(|primary| self.world.index_of(primary.node));
+        self.world.net.late_request.set(owner.map(|owner| (clients[0].node(), owner, MS * 15)));
+
         self.world.count_success(Feature::RacingReads.counter());
-        self.run_together(clients, &[&reads, &writes], 4, reader).await
+        let checked = self.run_together(clients, &[&reads, &writes], 4, reader).await;
+        self.world.net.late_request.set(None);
+        checked
     }
 
     /// Has each client send its pipeline after less than `delays` milliseconds, and checks the replies and the keys.
