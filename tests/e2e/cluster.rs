@@ -7,6 +7,7 @@ mod full_nodes;
 mod invalidation;
 mod joined_under_load;
 mod joining;
+mod large_values;
 mod long_commands;
 mod node_flags;
 mod partition_count;

@@ -505,7 +505,7 @@ impl Command {
 
         match self.name {
             "set" | "setnx" | "msetnx" | "getset" | "getdel" | "getex" | "persist" | "restore" => true,
-            "rename" | "renamenx" | "copy" | "move" | "flushdb" | "flushall" => true,
+            "copy" | "move" | "flushdb" | "flushall" => true,
             "hset" | "hmset" | "hsetnx" | "hdel" | "sadd" | "srem" | "smove" | "pfadd" | "xdel" | "xack" => true,
             "zrem" | "zremrangebyscore" | "zremrangebylex" => true,
             "zadd" => !args.iter().skip(2).take(4).any(|option| option.eq_ignore_ascii_case(b"incr")),

@@ -260,7 +260,7 @@ impl Job {
 
     /// Creates the job for an encoded [`PeerCommand::Exec`].
     pub(crate) fn of_transaction(request: EncodedRequest, footprint: &Footprint, now: Duration) -> Arc<Job> {
-        if !footprint.needs_thread {
+        if !footprint.needs_thread && !footprint.profile.moves_large_value {
             return Arc::new(Job::new(Kind::Atomic, request, now));
         }
 

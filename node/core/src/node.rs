@@ -12,6 +12,7 @@ pub mod maxmemory;
 mod observe;
 pub(crate) mod pause;
 mod policies;
+pub(crate) mod room;
 pub mod saving;
 pub mod settings;
 mod shutdown;
@@ -104,6 +105,7 @@ pub struct Node {
     pub(crate) delayed_flush: DelayedFlush,
     pub(crate) blocking: Arc<blocking::Waiters>,
     pub(crate) pause: PauseState,
+    room: room::Room,
     saves: Saves,
     memory_limits: maxmemory::MemoryLimits,
     pub(crate) slow: SlowLogs,
@@ -226,6 +228,7 @@ impl Node {
             delayed_flush: DelayedFlush::default(),
             blocking: Arc::new(blocking::Waiters::new(client_memory.buffer_limit())),
             pause,
+            room: room::Room::default(),
             saves: Saves::default(),
             memory_limits,
             slow: SlowLogs::default(),

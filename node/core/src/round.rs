@@ -32,6 +32,7 @@ mod shutdown;
 pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
+mod transfer;
 
 pub use tasks::RemoteCall;
 

@@ -30,6 +30,7 @@ pub(crate) mod in_round;
 pub(crate) mod library;
 pub(crate) mod loop_free;
 pub(crate) mod machine;
+mod owners;
 mod publish;
 pub(crate) mod queue;
 mod random;

@@ -25,6 +25,8 @@ pub(crate) struct Profile {
     needs_undo: bool,
     /// The slot of a strong key. A local one is preferred.
     pub strong: Option<Slot>,
+    /// Whether a command needs a script thread, because of [`Node::moves_large_value`].
+    pub moves_large_value: bool,
     flushes: bool,
     is_watched: bool,
     /// The partitions of all keys, if the cluster has strong namespaces.
@@ -83,6 +85,7 @@ impl Profile {
 
         self.writes = true;
         self.flushes |= command.internal_flags.has(InternalFlags::FLUSHES);
+        self.moves_large_value |= node.moves_large_value(view, command, args, database);
         self.needs_undo = self.needs_undo || may_not_fit(view, command, args, database, bytes);
 
         // A strong key anchors the whole request.
@@ -97,7 +100,7 @@ impl Profile {
             Some(_) => self.writes && self.used.are_several,
             None => self.protected.is_some() && self.written.are_several,
         };
-        let needs_round = self.spans_nodes || self.covers_nodes || may_be_split;
+        let needs_round = self.spans_nodes || self.covers_nodes || may_be_split || self.moves_large_value;
 
         let anchor = self.strong.or(self.protected.filter(|_| self.written.has_several_keys));
         let needs_anchor = self.strong.is_some() || (needs_round && anchor.is_some());
@@ -163,6 +166,21 @@ impl Node {
         let mut profile = Profile::default();
         profile.add_keys(self, view, command, args, database);
         profile.strong
+    }
+
+    /// Returns whether a command carries a large value to another partition, or replaces one there, and this node has
+    /// that value. The partitions have different replicas, so it moves in parts even within one node.
+    #[inline]
+    pub(crate) fn moves_large_value(&self, view: &View, command: &Command, args: Args<'_>, database: u16) -> bool {
+        if command.routing != Routing::SameSlot || !matches!(command.name, "rename" | "renamenx" | "copy") {
+            return false;
+        }
+
+        let (Some(source), Some(target)) = (args.get(1), args.get(2)) else { return false };
+        let partition_of = |key| view.partition_of(view.slot_in(database, key));
+        let is_large = |key| self.size_of(view, (database, key)).is_some_and(|it| it.bytes > self.part_bytes() as u64);
+
+        view.has_replicas() && partition_of(source) != partition_of(target) && (is_large(source) || is_large(target))
     }
 
     /// Returns whether a command must run as a round even if this node owns all of its keys.

@@ -7,6 +7,7 @@
 mod collections;
 mod fills;
 mod late_fills;
+mod parts;
 mod patches;
 mod splice;
 mod stale;
@@ -16,6 +17,7 @@ mod undo;
 pub use collections::Unedited;
 pub use fills::Fill;
 pub use late_fills::AnsweredMiss;
+pub use parts::{EntrySize, StringRange, ValuePart, is_taking_part};
 pub use stale::{Freshness, Leased};
 pub use undo::{saves_undo, set_saves_undo};
 

@@ -7,7 +7,7 @@
 //!
 //! Whatever its role, a slot also remembers whether it has changed; see [`Engine::take_changed`].
 
-use crate::{Class, Engine, NamespaceId, Patch, Tags, ValueRef, Visit};
+use crate::{Class, Engine, NamespaceId, Patch, StringRange, Tags, ValueRef, Visit};
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -76,6 +76,19 @@ pub enum EntryChange<'a> {
         at: u64,
         /// The bytes to write.
         bytes: &'a [u8],
+        /// The entry's namespace.
+        namespace: NamespaceId,
+    },
+    /// Sets the length of a string and writes part of it, as [`Engine::write_range`] does.
+    Range {
+        /// The key's database.
+        database: u16,
+        /// The key.
+        key: &'a [u8],
+        /// The key's [`crate::Engine::hash`].
+        hash: u64,
+        /// The length and the bytes.
+        range: StringRange<'a>,
         /// The entry's namespace.
         namespace: NamespaceId,
     },

@@ -84,7 +84,8 @@ pub use budget::Writer;
 pub use class::Class;
 pub use compression::CompressionEstimate;
 pub use guard::{
-    AnsweredMiss, EntryRef, EntryUse, Fill, Freshness, Guard, Leased, Spliced, Unedited, saves_undo, set_saves_undo,
+    AnsweredMiss, EntryRef, EntrySize, EntryUse, Fill, Freshness, Guard, Leased, Spliced, StringRange, Unedited,
+    ValuePart, is_taking_part, saves_undo, set_saves_undo,
 };
 pub use inspect::{EntrySummary, Largest};
 pub use invalidations::{

@@ -1,7 +1,8 @@
 //! `DUMP` and `RESTORE`, which serialize values in Redis's own format so that they can move between Redis and dcache.
 //!
 //! `RESTORE` has two dcache extensions. `TAGHASHES n hash…` restores tags from a snapshot, which stores their hashes
-//! but not their names. `TAGDUMP` is described in `tag/inherit.rs`.
+//! but not their names. `TAGDUMP` is described in `tag/inherit.rs`. Nodes also use `STUB` and `MAXREPLACED bytes`
+//! (`transfer.rs`).
 //!
 //! A restored string's class is guessed from its content. `DUMP` marks the payload if that guess would be wrong.
 //!
@@ -18,6 +19,7 @@ use crate::fills::late_fill_error;
 use crate::number::parse_integer;
 use crate::refused;
 use crate::tag::{NewTags, count_of};
+use crate::transfer::{large_target_error, value_of_stub};
 use dcache_engine::{Class, Edit, EntryRef, EntryUse, Guard, Kind, Op, TagHash, Value, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_rdb;
@@ -86,6 +88,17 @@ pub fn dump(context: &mut Context<'_>) -> Result<(), WireError> {
 /// Returns whether an entry is a string that only a marked payload restores with its class.
 pub fn needs_mark(entry: &EntryRef<'_>) -> bool {
     entry.value().as_string().is_some_and(|text| entry.class().needs_mark(text))
+}
+
+/// Decodes a payload into a value and its class. Returns `None` if all its fields have expired.
+fn value_of_payload(context: &Context<'_>, payload: &[u8]) -> Result<Option<(Value, Class)>, WireError> {
+    let (body, version) = body_of(payload).map_err(error)?;
+    let Some(value) = restored(context, body, version).ok_or_else(|| error("Bad data format"))? else {
+        return Ok(None);
+    };
+
+    let class = value.as_string().map_or(Class::Data, |text| Class::of_loaded(text, is_marked(body)));
+    Ok(Some((value, class)))
 }
 
 /// Decodes a payload body into a value. Returns `None` if it is invalid, and `Some(None)` if all its fields have
@@ -163,6 +176,8 @@ struct RestoreOptions {
     is_absolute: bool,
     used: Option<EntryUse>,
     tags: NewTags,
+    is_stub: bool,
+    replaced_bytes_max: Option<u64>,
 }
 
 impl RestoreOptions {
@@ -171,6 +186,8 @@ impl RestoreOptions {
         let mut is_absolute = false;
         let mut used = None;
         let mut tags = NewTags::default();
+        let mut is_stub = false;
+        let mut replaced_bytes_max = None;
         let mut args = context.args.iter().skip(4);
         while let Some(arg) = args.next() {
             if is(arg, "replace") {
@@ -201,32 +218,41 @@ impl RestoreOptions {
                 tags.add(hashes);
             } else if is(arg, "tagdump") {
                 tags.add_dump(args.next().filter(|dump| !dump.is_empty()).ok_or(WireError::Syntax)?)?;
+            } else if context.is_quiet && is(arg, "stub") {
+                is_stub = true;
+            } else if context.is_quiet && is(arg, "maxreplaced") {
+                replaced_bytes_max = Some(args.next().and_then(parse_integer).ok_or(WireError::Syntax)?.unsigned_abs());
             } else {
                 return Err(WireError::Syntax);
             }
         }
 
         let tags = tags.with_those_of(context, [])?;
-        Ok(RestoreOptions { replaces, is_absolute, used, tags })
+        Ok(RestoreOptions { replaces, is_absolute, used, tags, is_stub, replaced_bytes_max })
     }
 }
 
 /// Implements `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`, plus dcache's
 /// `TAGHASHES` and `TAGDUMP` options.
 pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
-    restore_value(context, false)
+    restore_value(context, Purpose::Store)
 }
 
-/// Like [`restore`], for the target of a rename across nodes. A late fill fails even with `REPLACE`, so that the source
-/// is not deleted.
-pub(crate) fn restore_renamed(context: &mut Context<'_>) -> Result<(), WireError> {
-    restore_value(context, true)
+/// The command for which a value is restored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Store,
+    /// The value keeps its expiry, and gets no default TTL.
+    Copy,
+    /// Like `Copy`. A late fill fails even with `REPLACE`, so that the source is not deleted.
+    Rename,
 }
 
-fn restore_value(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireError> {
+pub(crate) fn restore_value(context: &mut Context<'_>, purpose: Purpose) -> Result<(), WireError> {
     let key = context.arg(1);
     let payload = context.arg(3);
-    let RestoreOptions { replaces, is_absolute, used, tags } = RestoreOptions::parse(context)?;
+    let RestoreOptions { replaces, is_absolute, used, tags, is_stub, replaced_bytes_max } =
+        RestoreOptions::parse(context)?;
 
     let require_absent = |context: &Context<'_>, guard: &mut Guard<'_>| match replaces
         || guard.peek(context.database, key, context.now_ms).is_none()
@@ -238,8 +264,7 @@ fn restore_value(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireE
 
     let ttl = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     let ttl = u64::try_from(ttl).map_err(|_| error("Invalid TTL value, must be >= 0"))?;
-    let (body, version) = body_of(payload).map_err(error)?;
-    let value = restored(context, body, version).ok_or_else(|| error("Bad data format"))?;
+    let value = if is_stub { Some(value_of_stub(context, payload)?) } else { value_of_payload(context, payload)? };
     let requested_ms = match (ttl, is_absolute) {
         (0, _) => None,
         (at_ms, true) => Some(at_ms.saturating_add_signed(context.keyspace.unix.epoch_ms())),
@@ -249,15 +274,22 @@ fn restore_value(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireE
     // A value that is carried between nodes was alive by its source's clock, so it must outlive the request.
     let requested_ms = requested_ms.map(|at| if context.is_quiet { at.max(context.now_ms + 1) } else { at });
 
-    let Some(value) = value.filter(|_| requested_ms.is_none_or(|at| at > context.now_ms)) else {
+    let Some((value, class)) = value.filter(|_| requested_ms.is_none_or(|at| at > context.now_ms)) else {
         if replaces {
             context.delete_for_nothing(key)?;
         }
         context.reply.ok();
         return Ok(());
     };
-    if is_rename || !replaces {
+    if purpose == Purpose::Rename || !replaces {
         refuse_late_fill(context, key, &tags, requested_ms)?;
+    }
+
+    if let Some(bytes_max) = replaced_bytes_max
+        && let Some(replaced) = context.keyspace.engine.entry_size(context.slot_of(key).number(), context.database, key)
+        && replaced.bytes > bytes_max
+    {
+        return Err(large_target_error());
     }
 
     let namespace = context.namespace_of(key);
@@ -276,7 +308,7 @@ fn restore_value(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireE
             // If the tags have been invalidated since, the value is stored as invalid, just like its source.
             tags.give(context, &mut guard, key);
 
-            guard.classify(Class::of_loaded(&text, is_marked(body)));
+            guard.classify(class);
             context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;
             context.check_derived_value(&mut guard, key)?;
         }
@@ -284,9 +316,13 @@ fn restore_value(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireE
     }
     context.notify(EventClass::GENERIC, "restore", key);
 
-    if is_absolute && requested_ms.is_some() && context.namespace(namespace).ttl_jitter_percent.is_some() {
-        // An absolute expiry belongs to a value that already existed, so remove the jitter. `EXPIRE` applies none
-        // either.
+    // An absolute expiry belongs to a value that already existed, so remove the jitter. `EXPIRE` applies none either.
+    let spec = context.namespace(namespace);
+    let is_altered = match requested_ms {
+        Some(_) => is_absolute && spec.ttl_jitter_percent.is_some(),
+        None => purpose != Purpose::Store && (spec.default_ttl_ms.is_some() || spec.ttl_jitter_percent.is_some()),
+    };
+    if is_altered {
         let expires_at_ms = context.expiry_within(namespace, requested_ms);
         guard.set_expiry(context.database, key, expires_at_ms, context.now_ms).map_err(refused)?;
     }

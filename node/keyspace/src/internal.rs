@@ -9,10 +9,12 @@
 //!
 //! Only nodes send these commands. Their names and arguments are part of the peer protocol.
 
+use crate::dump::Purpose;
 use crate::events::{EventClass, HELD_MAX};
 use crate::number::parse_integer;
-use crate::{Context, dump, key, list, set, sorted_set};
+use crate::{Context, dump, key, list, set, sorted_set, transfer};
 use dcache_protocol::error::WireError;
+use dcache_protocol::size::format_size;
 
 /// The name of [`peek`].
 pub const PEEK: &str = "dcache.peek";
@@ -29,12 +31,9 @@ pub const REMOVE: &str = "dcache.remove";
 /// The name of [`crate::stream::read::probe`].
 pub const XPROBE: &str = "dcache.xprobe";
 
-/// A value that takes more than this fraction of a node's memory leaves the node only if it needs no eviction.
-const TRANSFER_SHARE: u64 = 16;
-
-/// Number of copies of a value that a node can hold during a transfer: the new value, the undo data, and the payload in a
-/// request and in the replication log.
-const TRANSFER_COPIES: u64 = 4;
+/// The whole values that one command fetches may take 1/8 of a node's memory limit, clamped to `FETCHED_BYTES`.
+const FETCHED_SHARE: u64 = 8;
+const FETCHED_BYTES: std::ops::RangeInclusive<u64> = (16 << 20)..=(256 << 20);
 
 /// The events that [`write()`] can emit.
 const EVENTS: [(&str, EventClass); 17] = [
@@ -66,7 +65,7 @@ pub fn peek(context: &mut Context<'_>) -> Result<(), WireError> {
     let is_hit = counts_hit && context.value_unread(&mut context.lock(key), key).is_some();
 
     context.is_quiet = !is_hit;
-    run_wrapped(context, false)
+    run_wrapped(context, Purpose::Store)
 }
 
 /// Implements `dcache.miss key count`, which reports `count` reads of a missing key.
@@ -94,9 +93,14 @@ pub fn write(context: &mut Context<'_>) -> Result<(), WireError> {
     let events: Option<Vec<_>> = names.map(event_named).collect();
     let events = events.ok_or(WireError::Syntax)?;
 
-    let is_rename = events.iter().any(|(name, _)| *name == "rename_to");
+    let purpose = match events.last() {
+        Some(("rename_to", _)) => Purpose::Rename,
+        Some(("copy_to", _)) => Purpose::Copy,
+        _ => Purpose::Store,
+    };
+
     context.is_quiet = true;
-    run_wrapped(context, is_rename)?;
+    run_wrapped(context, purpose)?;
     context.is_quiet = false;
 
     for (name, class) in events {
@@ -105,21 +109,25 @@ pub fn write(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Fails if the transfer of a value to another node would evict many other keys. Nodes are about equally full, so this
-/// node's free memory stands for that of the others.
-fn check_transfer(context: &Context<'_>) -> Result<(), WireError> {
-    let key = context.arg(1);
-    let bytes = context.lock(key).peek(context.database, key, context.now_ms).map_or(0, |entry| entry.charged_bytes());
+/// Returns the maximum size of the whole values that one command fetches, on nodes with `memory_bytes`.
+pub fn fetched_bytes_max(memory_bytes: u64) -> u64 {
+    (memory_bytes / FETCHED_SHARE).clamp(*FETCHED_BYTES.start(), *FETCHED_BYTES.end())
+}
 
-    let engine = &context.keyspace.engine;
-    if bytes <= engine.limit_bytes() / TRANSFER_SHARE || bytes * TRANSFER_COPIES <= engine.free_bytes() {
-        return Ok(());
+/// Runs `DUMP`, unless the value is too large to be fetched whole.
+fn dump_whole(context: &mut Context<'_>) -> Result<(), WireError> {
+    let key = context.arg(1);
+    let size = context.lock(key).peek(context.database, key, context.now_ms).map(|entry| entry.kind_and_bytes().1);
+
+    let bytes_max = fetched_bytes_max(context.keyspace.engine.limit_bytes());
+    if size.is_none_or(|bytes| bytes <= bytes_max) {
+        return dump::dump(context);
     }
 
     Err(WireError::Other(format!(
-        "OOM a value of {} MiB does not fit while it is copied to another node, and nothing was changed: give the keys \
-                 the same hash tag, so that they are on one node",
-        bytes.div_ceil(1 << 20)
+        "OOM the command would have to fetch a value of more than {} whole from another node, and has changed nothing. \
+         Use one hash tag or a pinned namespace",
+        format_size(bytes_max)
     )))
 }
 
@@ -127,14 +135,16 @@ fn event_named(name: &[u8]) -> Option<(&'static str, EventClass)> {
     EVENTS.into_iter().find(|(known, _)| known.as_bytes() == name)
 }
 
-/// Runs the request that starts at the second argument. `is_rename` means that it writes the target of a rename.
-fn run_wrapped(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireError> {
+/// Runs the request that starts at the second argument.
+fn run_wrapped(context: &mut Context<'_>, purpose: Purpose) -> Result<(), WireError> {
     context.args = context.args.from(2);
     // A stale value must not be written to another key as a fresh one.
     context.only_reads = false;
 
     match context.arg(0) {
-        b"DUMP" => check_transfer(context).and_then(|()| dump::dump(context)),
+        b"DUMP" => dump_whole(context),
+        b"START" => transfer::start(context),
+        b"PART" => transfer::part(context),
         b"EXISTS" => key::exists(context),
         b"PEXPIRETIME" => key::pexpiretime(context),
         b"LINDEX" => list::lindex(context),
@@ -142,8 +152,7 @@ fn run_wrapped(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireErr
         b"SISMEMBER" => set::sismember(context),
         b"SAMPLE" => dump::sample::sample(context),
         b"ZRANGE" => sorted_set::zrange(context),
-        b"RESTORE" if is_rename => dump::restore_renamed(context),
-        b"RESTORE" => dump::restore(context),
+        b"RESTORE" => dump::restore_value(context, purpose),
         b"DEL" => key::del(context),
         _ => Err(WireError::Syntax),
     }

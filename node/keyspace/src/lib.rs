@@ -50,6 +50,7 @@ pub mod sorted_set;
 pub mod stream;
 pub mod string;
 pub mod tag;
+pub mod transfer;
 
 pub use context::{
     Context, KeyRestrictions, Slots, StreamWant, VisibleKeys, WaitsFor, refused, string_of, text,

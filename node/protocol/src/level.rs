@@ -110,7 +110,8 @@ pub const SOURCES: u16 = 10;
 /// themselves.
 pub const SAFE_DEFAULTS: u16 = 11;
 
-/// The first level at which a node can be polled for the keys of a blocking pop, and stamps every strong write.
+/// The first level at which a node can be polled for the keys of a blocking pop, stamps every strong write, and moves a
+/// value in parts.
 pub const ONE_SERVER: u16 = 11;
 
 /// Returns the level assumed for a node that does not report one.

@@ -340,11 +340,13 @@ pub enum PeerCommand {
     ReplicaRead,
     /// Replies once the node's write log is synced up to its current end, for `WAITAOF`.
     SyncLog,
+    /// Fails if the node has no room for a value that is about to move in parts. `core::node::room` defines the arguments.
+    Room,
 }
 
 impl PeerCommand {
     /// All peer commands.
-    pub const ALL: [PeerCommand; 14] = [
+    pub const ALL: [PeerCommand; 15] = [
         PeerCommand::Acts,
         PeerCommand::Block,
         PeerCommand::Poll,
@@ -359,6 +361,7 @@ impl PeerCommand {
         PeerCommand::Watch,
         PeerCommand::ReplicaRead,
         PeerCommand::SyncLog,
+        PeerCommand::Room,
     ];
 
     const PREFIX: &[u8] = b"dcache.";
@@ -380,6 +383,7 @@ impl PeerCommand {
             PeerCommand::Watch => b"dcache.watch",
             PeerCommand::ReplicaRead => b"dcache.read",
             PeerCommand::SyncLog => b"dcache.sync",
+            PeerCommand::Room => b"dcache.room",
         }
     }
 

@@ -153,6 +153,15 @@ impl<'a> Applier<'a> {
                 self.stagings.splice(database, key, at, bytes);
                 self.splice((database, slot, key), at, bytes)
             }
+            Effect::Range { database, slot, key, range } => {
+                self.stagings.splice(database, key, range.at, range.bytes);
+                let is_stored = engine.write_range(Writer::Replica, (slot, database, key), range, now_ms).is_ok();
+                if !is_stored {
+                    // The write failed, so the stored value is out of date.
+                    let _ = engine.lock(slot).remove(database, key, now_ms);
+                }
+                is_stored
+            }
             Effect::Patch { database, slot, key, patch } => self.patch((database, slot, key), patch),
             Effect::Truncate { database, slot, key, length, class } => {
                 self.rewrite((database, slot, key), length, |guard, _| {

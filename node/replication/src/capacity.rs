@@ -152,6 +152,18 @@ impl Replicator<'_> {
         self.committed_and_dead_bytes(namespace).saturating_sub(self.replication.dead_space.total_bytes())
     }
 
+    /// Returns the bytes that writes to `namespace` could add if they evicted all that they may: within the node's limit,
+    /// and within the namespace's maximum. The caller must hold no lock of the engine.
+    pub fn room_for(&self, namespace: NamespaceId) -> (u64, u64) {
+        let engine = self.engine;
+        let dead_space = &self.replication.dead_space;
+        dead_space.refresh(engine, self.config.clock, &self.view());
+
+        let in_node = (engine.used_bytes() + engine.free_bytes()).saturating_sub(self.committed_bytes(namespace));
+        let in_namespace = engine.bytes_below_max(namespace).saturating_add(dead_space.bytes_of(namespace));
+        (in_node, in_namespace)
+    }
+
     /// Limits the memory of clients to what the protected keys leave. The caller must hold no lock of the engine.
     pub fn update_client_limits(&self) {
         let limit = self.engine.limit_bytes();

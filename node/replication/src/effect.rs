@@ -16,6 +16,7 @@
 //!  undo    14 │ any other effect
 //!  patch   15 │ database u16 │ slot u16 │ key length u32 │ key │ patch
 //!  truncate 16 │ database u16 │ slot u16 │ length u64 │ key
+//!  range   17 │ database u16 │ slot u16 │ total u64 │ at u64 │ key length u32 │ key │ bytes
 //! ```
 //!
 //! Integers are little-endian. The key's slot is included so that the receiver need not recompute it. The namespace is
@@ -29,6 +30,7 @@
 //! - `edit` applies engine operations (`dcache_engine::Op`) to an existing collection.
 //! - `splice` writes bytes into a string, at an offset within the string or at its end. If there is no such string, a
 //!   later effect carries the whole value.
+//! - `range` is like `splice`, but sets the string's length and keeps its class. It needs protocol level 11.
 //! - `patch` changes part of a packed collection (`dcache_engine::Patch`), and `truncate` undoes the growth of a string.
 //! - `tagged` and `tags` carry tags in the engine's format, which includes the invalidation time. A value written
 //!   without `tagged` has no tags. A value sent in parts gets the tags of its last part.
@@ -40,7 +42,7 @@
 use super::round_records;
 use crate::commit::message::{put_bytes, take_bytes};
 use bytes::BufMut;
-use dcache_engine::{Class, Kind, Patch, Tags, ValueRef};
+use dcache_engine::{Class, Kind, Patch, StringRange, Tags, ValueRef};
 use dcache_protocol::NodeId;
 
 /// The database number that encodes "all databases" in [`Effect::Clear`].
@@ -126,6 +128,17 @@ pub enum Effect<'a> {
         at: u64,
         /// The bytes to write.
         bytes: &'a [u8],
+    },
+    /// Sets the length of a string and writes part of it.
+    Range {
+        /// The key's database.
+        database: u16,
+        /// The key's hash slot.
+        slot: u16,
+        /// The key.
+        key: &'a [u8],
+        /// The length and the bytes.
+        range: StringRange<'a>,
     },
     /// Changes part of a packed collection.
     Patch {
@@ -237,6 +250,7 @@ impl<'a> Effect<'a> {
             | Effect::Elements { database, slot, key, .. }
             | Effect::Edit { database, slot, key, .. }
             | Effect::Splice { database, slot, key, .. }
+            | Effect::Range { database, slot, key, .. }
             | Effect::Patch { database, slot, key, .. }
             | Effect::Truncate { database, slot, key, .. }
             | Effect::Tags { database, slot, key, .. }
@@ -276,6 +290,7 @@ impl<'a> Effect<'a> {
             Effect::Elements { key, ops, .. } => 19 + key.len() + ops.len(),
             Effect::Edit { key, ops, .. } => 9 + key.len() + ops.len(),
             Effect::Splice { key, bytes, .. } => 17 + key.len() + bytes.len(),
+            Effect::Range { key, range, .. } => 25 + key.len() + range.bytes.len(),
             Effect::Tags { key, tags, .. } => 9 + key.len() + tags.bytes().len(),
             Effect::Patch { key, patch, .. } => 9 + key.len() + patch.encoded_len(),
             Effect::Remove { key, .. } | Effect::Expiry { key, .. } | Effect::Truncate { key, .. } => 13 + key.len(),
@@ -334,6 +349,16 @@ impl<'a> Effect<'a> {
                 out.put_u32_le(key.len() as u32);
                 out.put_slice(key);
                 out.put_slice(bytes);
+            }
+            Effect::Range { database, slot, key, range } => {
+                out.put_u8(17);
+                out.put_u16_le(*database);
+                out.put_u16_le(*slot);
+                out.put_u64_le(range.total);
+                out.put_u64_le(range.at);
+                out.put_u32_le(key.len() as u32);
+                out.put_slice(key);
+                out.put_slice(range.bytes);
             }
             Effect::Patch { database, slot, key, patch } => {
                 out.put_u8(15);
@@ -471,6 +496,15 @@ impl<'a> Effect<'a> {
                 let (slot, rest) = slot_of(rest)?;
                 let (length, key) = rest.split_first_chunk::<8>()?;
                 Some(Effect::Truncate { database, slot, key, length: u64::from_le_bytes(*length), class })
+            }
+            17 => {
+                let (slot, rest) = slot_of(rest)?;
+                let (total, rest) = rest.split_first_chunk::<8>()?;
+                let (at, rest) = rest.split_first_chunk::<8>()?;
+                let (key, bytes) = key_of(rest)?;
+
+                let range = StringRange::new(u64::from_le_bytes(*total), u64::from_le_bytes(*at), bytes)?;
+                Some(Effect::Range { database, slot, key, range })
             }
             _ => None,
         }
@@ -623,7 +657,7 @@ pub fn filter_chunk(chunk: &[u8], is_kept: impl Fn(u16, u16) -> bool) -> Vec<u8>
 mod tests {
     use super::*;
 
-    fn some() -> [Effect<'static>; 18] {
+    fn some() -> [Effect<'static>; 19] {
         [
             Effect::Set { database: 0, slot: 1, key: b"k", value: b"", class: None, expires_at_ms: None },
             Effect::Set {
@@ -639,6 +673,7 @@ mod tests {
             Effect::Expiry { database: 1, slot: 700, key: b"key", expires_at_ms: None },
             Effect::Patch { database: 1, slot: 2, key: b"k", patch: Patch::decode(&[7; 25]).expect("complete") },
             Effect::Truncate { database: 1, slot: 2, key: b"k", length: 1 << 40, class: Some(Class::Cached) },
+            Effect::Range { database: 1, slot: 2, key: b"k", range: StringRange { total: 9, at: 5, bytes: b"part" } },
             Effect::Clear { database: None },
             Effect::Clear { database: Some(2) },
             part(7, 3, b"mid"),

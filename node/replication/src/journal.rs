@@ -117,6 +117,9 @@ impl Replication {
             EntryChange::Splice { database, key, hash, at, bytes, namespace } => {
                 (namespace, hash, Effect::Splice { database, slot, key, at, bytes })
             }
+            EntryChange::Range { database, key, hash, range, namespace } => {
+                (namespace, hash, Effect::Range { database, slot, key, range })
+            }
             EntryChange::Patch { database, key, hash, patch, namespace } => {
                 (namespace, hash, Effect::Patch { database, slot, key, patch })
             }

@@ -17,7 +17,8 @@
 //!   argument the last part has the latest one.
 //! - A splice ([`Effect::Splice`]) does not carry the rest of the string, so it is applied to the parts received so
 //!   far, and later parts already include it. If it made the string longer, the next part carries the new length and
-//!   the staging is resized. If the value was replaced in between, the mix is overwritten as above.
+//!   the staging is resized. If the value was replaced in between, the mix is overwritten as above. The same
+//!   holds for [`Effect::Range`].
 //! - An edit ([`Effect::Edit`]) of a large collection, which arrives as [`Effect::Elements`], is applied to the
 //!   elements received so far. Operations are idempotent, and an element's last operation in the log determines its
 //!   state. An element edited before its part arrives is either sent again in that part or changed by a later edit. An
@@ -104,6 +105,7 @@ impl Stagings {
             | Effect::Edit { .. }
             | Effect::Patch { .. }
             | Effect::Truncate { .. }
+            | Effect::Range { .. }
             | Effect::Splice { .. } => {}
         }
     }

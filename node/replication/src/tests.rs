@@ -351,6 +351,7 @@ impl Journal for Log {
             EntryChange::Edit { database, key, ops, .. } => Effect::Edit { database, slot, key, ops },
             EntryChange::Splice { database, key, at, bytes, .. } => Effect::Splice { database, slot, key, at, bytes },
             EntryChange::Patch { database, key, patch, .. } => Effect::Patch { database, slot, key, patch },
+            EntryChange::Range { database, key, range, .. } => Effect::Range { database, slot, key, range },
             EntryChange::Truncate { .. } => unreachable!("only undo data truncates"),
             EntryChange::Expiry { database, key, expires_at_ms, .. } => {
                 Effect::Expiry { database, slot, key, expires_at_ms }

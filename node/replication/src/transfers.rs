@@ -42,6 +42,11 @@ impl Transfers {
         self.active_until.fetch_max(micros(now + RETENTION), Relaxed);
     }
 
+    /// Records that a write has just sent another of its parts.
+    pub fn note_part(&self, now: Duration) {
+        self.awaited_until.fetch_max(micros(now + RETENTION), Relaxed);
+    }
+
     /// Returns whether a large write is still on its way to a replica. Its reply is late, but no node has failed.
     pub fn is_write_in_transit(&self, now: Duration) -> bool {
         micros(now) < self.awaited_until.load(Relaxed)

@@ -10,7 +10,7 @@ use super::{Partition, Replication, Replicator};
 use crate::commit::message::{put_bytes, take_bytes};
 use crate::commit::{Anchor, LaneId, RoundId};
 use crate::reply_buffer::ReplyBuffer;
-use dcache_engine::{AnsweredMiss, Class, EntryChange, ValueRef, saves_undo, set_saves_undo};
+use dcache_engine::{AnsweredMiss, Class, EntryChange, ValueRef, is_taking_part, saves_undo, set_saves_undo};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::error::WireError;
 use dcache_protocol::{PartitionId, Slot};
@@ -21,7 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Maximum size of one round's undo data on one node.
+/// Maximum size of one round's undo data on one node. The parts of a value that moves do not count, because the node has
+/// agreed to hold them (`core/src/node/room.rs`).
 const BYTES_MAX: u64 = 64 << 20;
 
 /// Size up to which undo data is kept even if the node's memory for clients is exhausted.
@@ -203,7 +204,8 @@ impl UndoLog {
             _ => (false, 0),
         };
 
-        self.is_full |= self.bytes + bytes > self.bytes_max;
+        let counts = !is_taking_part();
+        self.is_full |= counts && self.bytes + bytes > self.bytes_max;
         if self.is_full {
             return self.is_best_effort;
         }
@@ -222,7 +224,9 @@ impl UndoLog {
 
             let start = self.effects.len();
             effect::push_to_chunk(tagged, &mut self.effects);
-            self.bytes += (self.effects.len() - start) as u64;
+            if counts {
+                self.bytes += (self.effects.len() - start) as u64;
+            }
             self.count += 1;
 
             let Some(round) = self.logged_as.filter(|_| replication.is_replicated(namespace)) else {

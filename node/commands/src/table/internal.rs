@@ -7,11 +7,13 @@ use super::streams::STREAMS;
 use crate::{Categories, Command, Dispatch, Docs, Flags, KeySpec, Routing};
 use dcache_keyspace::internal::{self, MISS, PEEK, PUT, REMOVE, XPROBE};
 use dcache_keyspace::stream::read;
+use dcache_keyspace::transfer::{self, APPEND, TAKE};
 
 /// The group makes [`Command::reports_own_changes`] true.
 const DOCS: Docs = docs("generic", "", "", "", &[]);
 
 const READ: &[KeySpec] = &[keys(1, 0, 1, &["RO"])];
+const WRITE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "update"])];
 const WRAPPED_READ: &[KeySpec] = &[keys(3, 0, 1, &["RO", "access"])];
 const WRAPPED_WRITE: &[KeySpec] = &[keys(3, 0, 1, &["OW", "update"])];
 
@@ -28,6 +30,8 @@ pub(super) const ROWS: &[Command] = &[
         Dispatch::Keys(internal::write),
     ),
     row(REMOVE, 4, Flags::WRITE, Categories::NONE, WRAPPED_WRITE, DOCS, Dispatch::Keys(internal::write)),
+    row(TAKE, 5, Flags::WRITE, Categories::NONE, WRITE, DOCS, Dispatch::Keys(transfer::take)),
+    row(APPEND, 5, Flags::WRITE, Categories::NONE, WRITE, DOCS, Dispatch::Keys(transfer::append)),
     Command {
         routing: Routing::Sequential,
         ..row(

@@ -179,6 +179,7 @@ fn run_handler(
         Some(PeerCommand::SyncLog) => replica_wait::respond_when_synced(node, view, header.context, out),
         Some(PeerCommand::Acts) => apply_barrier::respond(node, version, args, out),
         Some(PeerCommand::Script) => scripts::respond(node, version, args, out),
+        Some(PeerCommand::Room) => node.respond_with_room(view, version, args, out),
         Some(PeerCommand::Watch) => {
             let number = watched::respond(node, view, database, args)?;
             Reply::new(out, version).simple(&number);

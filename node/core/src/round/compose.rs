@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! LMOVE a b LEFT RIGHT    LINDEX a 0 ─► RPUSH b item ─► LPOP a
-//! RENAME a b              DUMP a ─► RESTORE b ─► DEL a
+//! RENAME a b              DUMP a ─► RESTORE b ─► DEL a, or in parts (`transfer.rs`)
 //! PFMERGE d a b           DUMP a, b and d ─► the scratch node runs the command ─► RESTORE d
 //! ```
 //!
@@ -10,12 +10,15 @@
 //! an error there leaves the source unchanged. Large sets and sorted sets are fetched only in part (`samples.rs`).
 //!
 //! Calls whose events or stats would differ from those of the original command are wrapped in the commands of
-//! [`dcache_keyspace::internal`]. While the cluster has nodes that do not know these, the calls are sent unwrapped.
+//! [`dcache_keyspace::internal`].
 
 use super::plan::by_owner;
+use super::retry::AbortCause;
 use super::samples::Selection;
 use super::scratch::{Change, Computed, Dumped, ScratchOutcome, Values};
+use super::transfer::Transfer;
 use crate::gateway::blocking::{Share, is_probed, join_streams, probe_of, reads_streams, shares_of};
+use crate::node::room::KeyIn;
 use crate::node::{Node, ScratchNode};
 use dcache_commands::{Command, InternalFlags, Routing, key, keys_of, read_keys, string};
 use dcache_keyspace::internal::{MISS, PEEK, PUT, REMOVE};
@@ -24,24 +27,43 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Args, Limits};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
+use dcache_state::sub_request::{ForwardError, SubRequest};
 use dcache_state::view::View;
 use std::collections::BTreeSet;
 
-/// Runs encoded requests in a database, in one round trip, and returns their encoded replies.
-pub(crate) type RunBatch<'a> = dyn FnMut(u16, &[Vec<u8>]) -> Result<Vec<Vec<u8>>, WireError> + 'a;
+/// The attempt in which a composed command runs, and through which it reaches other nodes.
+pub(crate) trait Owners {
+    /// Runs encoded requests in a database, in one round trip, and returns their encoded replies.
+    fn run_batch(&mut self, database: u16, requests: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, WireError>;
+
+    /// Sends requests outside the round, and waits for all replies.
+    fn call_nodes(&mut self, requests: &[SubRequest]) -> Result<Vec<Result<Vec<u8>, ForwardError>>, WireError>;
+
+    /// Returns whether the attempt can be undone, and all nodes can move a value in parts.
+    fn may_move_parts(&self) -> bool;
+
+    /// Makes a failover undo the changes to `keys` unless the round has committed.
+    fn protect(&mut self, keys: [KeyIn<'_>; 2]) -> Result<(), WireError>;
+
+    /// Waits until the replicas have the attempt's changes.
+    fn await_replicas(&mut self) -> Result<(), WireError>;
+
+    /// Stops the attempt, unless it has a cause already. Returns the error with which the command must end.
+    fn abort(&mut self, cause: AbortCause) -> WireError;
+}
 
 /// A command that is about to run on keys of several nodes.
-pub(crate) struct Composed<'a, 'w> {
+pub(crate) struct Composed<'a> {
     pub node: &'a Node,
     pub view: &'a View,
     pub command: &'static Command,
     pub args: Args<'a>,
     pub database: u16,
     pub version: Version,
-    pub run_batch: &'a mut RunBatch<'w>,
+    pub owners: &'a mut dyn Owners,
 }
 
-impl Composed<'_, '_> {
+impl Composed<'_> {
     /// Runs the command and appends its reply.
     pub fn run(&mut self, out: &mut Vec<u8>) -> Result<(), WireError> {
         let args = self.args;
@@ -60,7 +82,8 @@ impl Composed<'_, '_> {
             "renamenx" => reply.integer(self.rename(false)?.into()),
             "copy" => {
                 let (database, replaces) = key::copy_options(args, self.view.by_key(), self.database)?;
-                let is_copied = self.copy(database, replaces, "new copy_to")?;
+                let transfer = Transfer { database, replaces, removes_source: false, events: "new copy_to" };
+                let is_copied = self.transfer(transfer)?;
                 if is_copied.is_none() {
                     // This emits the `keymiss` that the fetch has suppressed.
                     self.call(&[b"EXISTS", &args[1]])?;
@@ -77,7 +100,7 @@ impl Composed<'_, '_> {
 
     /// Runs requests and decodes their replies. An error reply becomes the command's error.
     pub(super) fn ask(&mut self, database: u16, requests: &[Vec<u8>]) -> Result<Vec<Value>, WireError> {
-        (self.run_batch)(database, requests)?.into_iter().map(|reply| decoded(&reply)).collect()
+        self.owners.run_batch(database, requests)?.into_iter().map(|reply| decoded(&reply)).collect()
     }
 
     fn call(&mut self, args: &[&[u8]]) -> Result<Value, WireError> {
@@ -97,7 +120,7 @@ impl Composed<'_, '_> {
     }
 
     /// Returns the arguments that make a write emit the space-separated `events`, if any, in place of its own.
-    fn write_wrapper<'e>(name: &'static str, events: &'e str) -> Vec<&'e [u8]> {
+    pub(super) fn write_wrapper<'e>(name: &'static str, events: &'e str) -> Vec<&'e [u8]> {
         if events.is_empty() { Vec::new() } else { vec![name.as_bytes(), events.as_bytes()] }
     }
 
@@ -190,31 +213,13 @@ impl Composed<'_, '_> {
 
     fn rename(&mut self, replaces: bool) -> Result<bool, WireError> {
         let args = self.args;
-        let is_copied = self.copy(self.database, replaces, "new rename_to")?;
+        let transfer = Transfer { database: self.database, replaces, removes_source: true, events: "new rename_to" };
+        let is_copied = self.transfer(transfer)?;
         if is_copied == Some(true) {
             let delete = wrapped(&Self::write_wrapper(REMOVE, "rename_from"), &[b"DEL", &args[1]]);
             self.ask(self.database, &[delete])?;
         }
         is_copied.ok_or(WireError::NoSuchKey)
-    }
-
-    /// Copies the first key to the second, with its expiry and tags, and emits `events` for the second. Returns `None`
-    /// if there is no such key.
-    fn copy(&mut self, database: u16, replaces: bool, events: &str) -> Result<Option<bool>, WireError> {
-        let args = self.args;
-        // Read the tags first, so that an invalidation between the reads is newer than their invalidation time.
-        let mut requests = vec![encoded(&[b"TAG", b"DUMP", &args[1]])];
-        requests.extend(Dumped::requests(&Self::read_wrapper(false), &args[1]));
-        let mut replies = self.ask(self.database, &requests)?;
-        let Some(value) = Dumped::pop(&mut replies) else { return Ok(None) };
-
-        let options = restore_options(replies.first(), replaces);
-        let restore = value.restore(&Self::write_wrapper(PUT, events), &args[2], &options);
-        match self.ask(database, &[restore]) {
-            Err(WireError::Other(text)) if text.starts_with("BUSYKEY") => Ok(Some(false)),
-            Err(error) if !replaces && error == late_fill_error() => Ok(Some(false)),
-            restored => restored.map(|_| Some(true)),
-        }
     }
 
     /// Runs `XREAD` or `XREADGROUP` without blocking. All owners validate their streams before any consumes an entry.
@@ -226,7 +231,7 @@ impl Composed<'_, '_> {
         }
 
         let mut found = Vec::new();
-        for (share, reply) in shares.iter().zip((self.run_batch)(self.database, &requests)?) {
+        for (share, reply) in shares.iter().zip(self.owners.run_batch(self.database, &requests)?) {
             if has_result(&reply)? {
                 found.push((share, reply));
             }
@@ -247,7 +252,7 @@ impl Composed<'_, '_> {
 
         // If none exists, the first one's owner checks the arguments and returns the null.
         let share = Share { owner: self.view.me, places: vec![place.unwrap_or(0)] };
-        let reply = (self.run_batch)(self.database, &[share.request(self.command, self.args)])?.concat();
+        let reply = self.owners.run_batch(self.database, &[share.request(self.command, self.args)])?.concat();
         has_result(&reply)?;
         out.extend_from_slice(&reply);
         Ok(())
@@ -262,7 +267,7 @@ impl Composed<'_, '_> {
 
         let mut set: Vec<&[u8]> = args.iter().take(keys.start - 2).chain(args.iter().skip(keys.end)).collect();
         set.extend(dumps.iter().flat_map(|dump| [b"TAGDUMP", dump.as_bytes().unwrap_or_default()]));
-        Ok((self.run_batch)(self.database, &[encoded(&set)])?.concat())
+        Ok(self.owners.run_batch(self.database, &[encoded(&set)])?.concat())
     }
 
     /// Fetches the keys, runs the command on the scratch node, and repeats its effects on the owners.
@@ -325,7 +330,7 @@ impl Composed<'_, '_> {
 }
 
 /// Returns the options of a `RESTORE` that applies the reply to `TAG DUMP`.
-fn restore_options(tags: Option<&Value>, replaces: bool) -> Vec<&[u8]> {
+pub(super) fn restore_options(tags: Option<&Value>, replaces: bool) -> Vec<&[u8]> {
     // A tag dump without a colon holds only an invalidation time and no tags.
     let tags = tags.and_then(Value::as_bytes).filter(|dump| dump.contains(&b':'));
     tags.into_iter().flat_map(|dump| [b"TAGDUMP", dump]).chain(replaces.then_some(&b"REPLACE"[..])).collect()

@@ -83,7 +83,7 @@ impl<'a> Wanted<'a> {
     }
 }
 
-impl Composed<'_, '_> {
+impl Composed<'_> {
     /// Runs the command on the scratch node, with samples of its keys.
     pub(super) fn run_on_samples(
         &mut self,

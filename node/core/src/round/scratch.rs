@@ -9,6 +9,7 @@ use crate::node::{Node, ScratchNode};
 use dcache_cluster::metadata::Metadata;
 use dcache_commands::{Command, InternalFlags, sort, written_keys};
 use dcache_keyspace::events::{EventClass, EventFilter, HELD_MAX, KeyEvent, hold_back};
+use dcache_keyspace::internal::fetched_bytes_max;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::peer::RequestContext;
@@ -20,10 +21,6 @@ use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::config::Config;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The scratch node may use an additional 1/8 of the node's memory limit, clamped to `MEMORY_BYTES`.
-const MEMORY_SHARE: u64 = 8;
-const MEMORY_BYTES: std::ops::RangeInclusive<u64> = (16 << 20)..=(256 << 20);
 
 /// Maximum number of keys that a request may read through patterns.
 const KEYS_MAX: usize = 100_000;
@@ -100,7 +97,7 @@ impl Dumped {
 
 impl ScratchNode {
     pub(super) fn of(node: &Node) -> ScratchNode {
-        let memory_bytes = (node.config.memory_bytes / MEMORY_SHARE).clamp(*MEMORY_BYTES.start(), *MEMORY_BYTES.end());
+        let memory_bytes = fetched_bytes_max(node.config.memory_bytes);
         let config = Config { workers: 1, memory_bytes, clients_max: 0, ..node.config.clone() };
         let view = node.view();
         let record = view.metadata.nodes.values().next().expect("the cluster has at least one node");

@@ -150,7 +150,7 @@ impl RemoteCall {
 
 /// A wait for log entries to be committed.
 #[derive(Debug)]
-pub(super) struct Confirmation {
+pub(crate) struct Confirmation {
     held: HeldReplies,
     since: Duration,
 }

@@ -6,6 +6,7 @@ mod listings;
 mod pipelines;
 mod refusals;
 mod scripts;
+mod transfer;
 mod undo;
 
 use crate::tests::fixture::{self, Caller, Cluster, hold, id, key_of};

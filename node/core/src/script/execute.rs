@@ -11,7 +11,7 @@ use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::isolation::{after_partial_run, is_refusal};
 use crate::job::{AbortReason, Job};
-use crate::round::compose::{Composed, encoded};
+use crate::round::compose::{Composed, Owners, encoded};
 use crate::round::plan::{Plan, all_owners, owner_of};
 use crate::round::retry::AbortCause;
 use crate::round::tasks::RoundContext;
@@ -107,14 +107,20 @@ impl<'a> Execution<'a> {
         }
 
         self.attempt.is_idempotent = self.attempt.is_idempotent && command.is_idempotent(args);
-        if !matches!(target.route, Route::Local) {
+        let route = match target.route {
+            Route::Local if node.moves_large_value(self.view, command, args, database) && self.may_move_parts() => {
+                Route::Together
+            }
+            route => route,
+        };
+        if !matches!(route, Route::Local) {
             self.check_may_leave()?;
         }
         if !node.replication().clean.is_empty() && command.is_write() {
             self.await_dirty(command, args)?;
         }
 
-        match target.route {
+        match route {
             Route::Local => self.run_here(target.first_key, command, args, out),
             Route::Together | Route::Sequential => {
                 let view = self.view;
@@ -125,8 +131,7 @@ impl<'a> Execution<'a> {
                     self.attempt.round.event_order.add(node, source);
                 }
 
-                let run_batch = &mut |database, requests: &[Vec<u8>]| self.run_all(database, requests);
-                Composed { node, view, command, args, database, version, run_batch }.run(out)
+                Composed { node, view, command, args, database, version, owners: self }.run(out)
             }
             Route::Everywhere(Gather::Cursor) => self.scan(args).map(|page| out.extend(page)),
             _ => {
@@ -309,7 +314,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Makes the partition of `slot` the round's anchor, unless it has one or cannot be undone.
-    fn anchor_at(&mut self, slot: Slot) -> Result<(), WireError> {
+    pub(super) fn anchor_at(&mut self, slot: Slot) -> Result<(), WireError> {
         if let Some(confinement) = self.attempt.confinement {
             return if confinement.allows_strong { Ok(()) } else { self.fail(AbortCause::CannotUndo) };
         }
@@ -331,7 +336,7 @@ impl<'a> Execution<'a> {
         if self.attempt.round.abort_cause.is_some() { Err(WireError::NotServing) } else { Ok(()) }
     }
 
-    fn keep_undo_data(&mut self) {
+    pub(super) fn keep_undo_data(&mut self) {
         if !self.job.has_written() && !self.attempt.history.is_exclusive {
             self.attempt.timing = Timing::Tentative;
         }

@@ -29,6 +29,11 @@ impl Engine {
         self.budget.unevictable(namespace).saturating_sub(soft(self.budget.of(namespace).max()))
     }
 
+    /// Returns the bytes that writes could add to a namespace's unevictable memory before they reach its maximum.
+    pub fn bytes_below_max(&self, namespace: NamespaceId) -> u64 {
+        soft(self.budget.of(namespace).max()).saturating_sub(self.budget.unevictable(namespace))
+    }
+
     /// Returns the part of [`Engine::dead_bytes`] that counts as unevictable.
     pub fn unevictable_dead_bytes(&self, namespace: NamespaceId) -> u64 {
         let evictable = self.budget.bytes(namespace).saturating_sub(self.budget.unevictable(namespace));

@@ -123,7 +123,7 @@ impl Guard<'_> {
     }
 
     #[cold]
-    fn save_value(
+    pub(super) fn save_value(
         &self,
         (database, key, hash): HashedKey<'_>,
         found: &Found,
@@ -140,7 +140,7 @@ impl Guard<'_> {
         self.save(EntryChange::Set { database, key, hash, value, class, expires_at_ms, tags, namespace })
     }
 
-    fn save(&self, undo: EntryChange<'_>) -> Result<(), Refused> {
+    pub(super) fn save(&self, undo: EntryChange<'_>) -> Result<(), Refused> {
         if self.stripe.save_undo(self.slot, undo) { Ok(()) } else { Err(Refused::Journal) }
     }
 }

@@ -574,19 +574,22 @@ impl Stripe {
     /// Writes `patch` into a string in place, in time proportional to the patch. Returns `false` if the string cannot
     /// grow enough in place.
     pub fn splice(&mut self, slot: u16, found: &Found, at: usize, patch: &[u8]) -> bool {
-        let number = found.word.segment();
-        let offset = found.word.offset() as usize;
         let before = found.layout.value_len() as usize;
         let after = before.max(at + patch.len());
         if after > before && !self.lengthen(slot, found, after) {
             return false;
         }
 
-        let bytes = &mut self.segment_mut(number).run.bytes_mut()[offset..];
+        item::note_changed_in_parts(self.write_in_place(found, at, patch));
+        true
+    }
+
+    /// Overwrites bytes within a string. Returns the segment's bytes, starting at the entry.
+    pub fn write_in_place(&mut self, found: &Found, at: usize, patch: &[u8]) -> &mut [u8] {
+        let bytes = &mut self.segment_mut(found.word.segment()).run.bytes_mut()[found.word.offset() as usize..];
         let from = found.layout.value().start + at;
         bytes[from..from + patch.len()].copy_from_slice(patch);
-        item::note_changed_in_parts(bytes);
-        true
+        bytes
     }
 
     /// Returns whether a value can grow to `value_len` in place.

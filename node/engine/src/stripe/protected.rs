@@ -152,7 +152,7 @@ impl Stripe {
         tags.hashes().len() > 0 || !self.named_tags(database, key).is_empty()
     }
 
-    pub(super) fn traits_at(&self, word: Word) -> Traits<'_> {
+    pub fn traits_at(&self, word: Word) -> Traits<'_> {
         let bytes = self.bytes_at(word);
         Traits::of_entry(bytes, &Layout::read(bytes))
     }

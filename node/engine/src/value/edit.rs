@@ -9,7 +9,7 @@ use super::limits::Fits;
 use super::packed::{self, item_at, put_item, put_score, score_at, splice};
 use super::read::scored_before;
 use super::stream::Node;
-use super::{Kind, Large, Op, ValueRef};
+use super::{Keep, Kind, Large, Op, Precision, ValueRef, ops_in};
 use crate::Hasher;
 use std::ops::Range;
 
@@ -144,7 +144,7 @@ impl Edit {
         for undo in std::mem::take(&mut self.undo).into_iter().rev() {
             match (undo, &mut large.0) {
                 (Undo::Op(ops), _) => {
-                    for op in super::ops_in(&ops) {
+                    for op in ops_in(&ops) {
                         large.apply(&op);
                     }
                 }
@@ -190,6 +190,29 @@ impl Edit {
     /// primary sends deletions explicitly, and a collection may be empty temporarily during a full sync.
     pub(crate) fn is_repeat(&self) -> bool {
         self.is_repeat
+    }
+
+    /// Removes the elements of a [`ValueRef::part`]. The earlier parts must have been removed. A stream keeps its groups
+    /// and consumers.
+    pub(crate) fn remove_part(&mut self, ops: &[u8]) {
+        let mut items = 0;
+        let mut entries = 0;
+        for op in ops_in(ops) {
+            match op {
+                Op::Put { field, .. } => _ = self.remove_field(field),
+                Op::Add { member } => _ = self.remove_member(member),
+                Op::Score { member, .. } => _ = self.remove_scored(member),
+                Op::Pending { group, id, .. } => _ = self.remove_pending(group, id),
+                Op::At { .. } => items += 1,
+                Op::Entry { .. } => entries += 1,
+                _ => {}
+            }
+        }
+
+        self.remove_items(0..items, |_| {});
+        if entries > 0 {
+            self.trim_entries(Keep::Length(self.stream().len() - entries), Precision::Exact);
+        }
     }
 
     pub(super) fn grow(&mut self) -> &mut Large {

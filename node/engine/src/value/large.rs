@@ -333,6 +333,24 @@ impl Large {
             Collection::Stream(stream) => stream.walk(place, bytes, visit),
         }
     }
+
+    /// Like [`Large::walk`], for a collection that loses at most the elements already emitted. The cursor then needs no
+    /// bound, so a list of long items can stop at any of them.
+    pub(crate) fn walk_unchanged(&self, cursor: u64, bytes: usize, visit: &mut dyn FnMut(Op<'_>)) -> u64 {
+        let Collection::List(window) = &self.0 else { return self.walk(cursor, bytes, visit) };
+
+        // A cursor is the distance from the list's end.
+        let length = window.items.len();
+        let mut left = if cursor == 0 { length } else { length.min(cursor as usize) };
+        let mut count = 0;
+        window.items.each(length - left..length, |item| {
+            visit(Op::At { number: window.end() - left as i64, item });
+            left -= 1;
+            count += item.len() + 14;
+            count < bytes
+        });
+        left as u64
+    }
 }
 
 impl ListItems {

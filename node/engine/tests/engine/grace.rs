@@ -33,6 +33,7 @@ impl Journal for Recorder {
             EntryChange::Tags { key, .. } => self.note("tags", key),
             EntryChange::Edit { key, .. }
             | EntryChange::Patch { key, .. }
+            | EntryChange::Range { key, .. }
             | EntryChange::Truncate { key, .. }
             | EntryChange::Splice { key, .. } => self.note("edit", key),
         }

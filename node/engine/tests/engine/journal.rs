@@ -57,6 +57,7 @@ impl Journal for Replica {
             }
             EntryChange::Edit { .. } | EntryChange::Patch { .. } => panic!("this test uses no collections"),
             EntryChange::Truncate { .. } => unreachable!("only undo data truncates"),
+            EntryChange::Range { .. } => unreachable!("this test moves no value in parts"),
             EntryChange::Tags { .. } => unreachable!("this test uses no tags"),
             EntryChange::Remove { database, key, .. } => assert!(items.remove(&(database, key.to_vec())).is_some()),
         }

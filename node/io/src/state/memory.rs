@@ -271,11 +271,14 @@ impl Deduction {
 }
 
 /// Returns the process's anonymous and file-backed resident bytes. During an [`Exemption`], only the engine's count.
+/// The undo data of values that move between nodes does not count either, as far as the node has allowed for it.
 fn counted_bytes(core: &Node) -> (u64, u64) {
     let is_exempt = Exemption::is_active();
     let (taken, code) = os::anonymous_and_file_bytes();
 
-    (if is_exempt { taken.min(core.memory().0) } else { taken }, code)
+    let overhead = taken.saturating_sub(core.memory().0);
+    let exempt = if is_exempt { overhead } else { overhead.min(core.allowance_bytes()) };
+    (taken - exempt, code)
 }
 
 /// Returns whether clients hold more than the buffers of an ordinary load, which justifies slower ways to free memory.

@@ -138,6 +138,16 @@ impl Process {
         };
         let core = Node::new(config, metadata.clone());
         core.set_failure_timeout(world.setting.failure_timeout);
+        if let Some(features) = world.setting.mixed.filter(|features| features.has(Feature::SmallParts)) {
+            // The longest values of a run take at most a few dozen parts.
+            let has_long_values = [Feature::HugeValues, Feature::Eviction, Feature::MemoryLimit, Feature::Compression];
+            let bytes = match has_long_values.into_iter().any(|feature| features.has(feature)) {
+                true => 2048,
+                false if features.has(Feature::LargeValues) => 256,
+                false => 2,
+            };
+            core.set_part_bytes(bytes << (world.seed % 3));
+        }
         let disk = Mount::attach(&world.volume(index));
         let store = Store::open_on(disk, core.clone(), DATA_DIR.as_ref(), CLUSTER_ID, &[]);
         let store = store.expect("a disk accepts writes when a process starts");

@@ -39,6 +39,12 @@ const LARGE_INPUTS: &str = "
     SADD @a #900; ZRANGESTORE @b @a 0 1; ZRANGESTORE @b @c 0 1
     RPUSH @a #50; MSET w:3 -1 n:3 three n:1 one; SORT @a BY w:* LIMIT 0 2 GET n:* GET #; SORT @a BY nosort DESC LIMIT 46 9 GET n:*";
 
+/// Like [`WRITES`], on values that move in parts.
+const LARGE_VALUES: &str = "
+    RPUSH @a #9000; RENAME @a @b; RENAME @a @b; SADD @c #900; RENAMENX @b @c; RENAME @b @c; RENAMENX @c @a; LINDEX @a 77
+    ZADD @a %900; COPY @a @b; COPY @a @b; COPY @a @b REPLACE; COPY @a @c DB 1; SET @c 1; RENAME @c @b; GET @b
+    SETRANGE @a 900 x; MULTI|RENAME @a @b|EXPIRE @b 100|SET @a 1|RENAME @b @c|RENAME @a @c|EXEC";
+
 /// The visible effects of a request.
 #[derive(Debug, PartialEq, Eq)]
 struct Effects {
@@ -94,9 +100,13 @@ fn effects_of(subscriber: &mut Caller<'_>, line: &str) -> Effects {
 }
 
 /// Runs each line of `script` on empty databases, and compares the effects of its requests.
-fn assert_same_effects(script: &str) {
+fn assert_same_effects(script: &str, part_bytes: Option<usize>) {
     let standalone = Cluster::new(1);
     let cluster = Cluster::new(3);
+    for (node, bytes) in cluster.nodes.iter().flat_map(|node| Some(node).zip(part_bytes)) {
+        node.set_part_bytes(bytes);
+    }
+
     let mut expected = subscribe(&standalone);
     let mut found = subscribe(&cluster);
 
@@ -109,12 +119,12 @@ fn assert_same_effects(script: &str) {
 
 #[test]
 fn events_and_misses_match_one_node() {
-    assert_same_effects(WRITES);
+    assert_same_effects(WRITES, None);
 }
 
 #[test]
 fn results_from_samples_match_one_node() {
-    assert_same_effects(LARGE_INPUTS);
+    assert_same_effects(LARGE_INPUTS, None);
 }
 
 /// The scratch node has 16 MiB, so these commands fail if they fetch all of `@b`.
@@ -211,14 +221,6 @@ fn clients_cannot_call_internal_commands() {
 }
 
 #[test]
-fn rename_that_would_evict_is_refused() {
-    let [a, b, _] = super::keys();
-    let cluster = Cluster::new(3);
-    let mut client = cluster.client(0, Gateway);
-    let bytes = cluster.nodes[0].engine().limit_bytes() as usize / 4;
-    assert_eq!(client.call(&["SET", &a, &"v".repeat(bytes)]), "+OK\r\n");
-
-    let reply = client.call(&["RENAME", &a, &b]);
-    assert!(reply.starts_with("-OOM a value of") && reply.contains("hash tag"), "{reply}");
-    assert_eq!(client.call(&["STRLEN", &a]), format!(":{bytes}\r\n"));
+fn values_in_parts_match_one_node() {
+    assert_same_effects(LARGE_VALUES, Some(64));
 }

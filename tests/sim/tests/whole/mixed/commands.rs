@@ -61,6 +61,9 @@ pub const GENERIC: &[&str] = &[
     "KEYS k*|*",
 ];
 
+/// The commands that move a value in parts if it is large enough.
+pub const MOVING: &[&str] = &["RENAME|RENAME|RENAMENX $K $K", "COPY $K $K REPLACE|REPLACE|"];
+
 pub const EXPIRING: &[&str] = &["PEXPIRE $K $t", "PEXPIRE $K $t NX|XX", "EXPIRE $k 1000", "EXPIREAT|PEXPIREAT $k 1"];
 
 pub const PUBLISH: &str = "PUBLISH $c $v";

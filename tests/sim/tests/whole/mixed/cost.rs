@@ -1,6 +1,7 @@
 //! The cost of requests in a healthy cluster: messages between nodes, and evictions.
 //!
 //! The number of messages may depend on the number of nodes, but not on the number of keys or on who is watching.
+//! Beyond that, each part of a value that moves takes a message to read it and one to write it.
 
 use super::driver::{Checked, Client, Driver};
 use super::features::Feature;
@@ -34,7 +35,7 @@ impl Meter {
         let evictions = processes.flat_map(|process| process.core.engine().stats()).map(|stats| stats.evictions).sum();
 
         let probes = world.probes.borrow();
-        Meter { messages: probes.served, flights: probes.flights, evictions }
+        Meter { messages: probes.served - probes.parts, flights: probes.flights, evictions }
     }
 }
 

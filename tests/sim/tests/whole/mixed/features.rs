@@ -135,6 +135,8 @@ features! {
     Failback: 500,
     /// One client reads a few keys in a pipeline, while another writes them in the opposite order.
     RacingReads: 500,
+    /// Values move between keys often, and in parts of a few bytes or kilobytes.
+    SmallParts: 400,
 }
 
 impl Feature {

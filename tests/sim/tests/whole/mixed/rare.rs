@@ -74,6 +74,10 @@ rare_events! {
     ReleasedAnchor: Replicas SharedRounds Transactions,
     /// A queued round gave up its place, so that later runs could join it.
     RestartedRound: SharedRounds Transactions,
+    /// A participant appended a part to a value that was moving.
+    MovedInParts: SmallParts,
+    /// A participant received an abort after it had taken or appended a part.
+    AbortAfterPart: SmallParts Scripts ScriptTimeLimit Flushes,
 }
 
 /// Values in the messages of rounds. `node/replication/src/commit/message.rs` has the encoding.
@@ -81,6 +85,11 @@ const STEP: u8 = 1;
 const FINISH: u8 = 3;
 const TENTATIVE: u8 = 1;
 const READY: u8 = b'r';
+
+/// The internal commands that move a part of a value.
+const TAKE: &str = "dcache.take";
+const APPEND: &str = "dcache.append";
+const PART: &str = "PART";
 
 type RoundId = [u8; 28];
 
@@ -94,9 +103,13 @@ pub struct Probes {
     pub served: u64,
     /// The number of groups in which they arrived. A group reaches one node at one time.
     pub flights: u64,
+    /// The number of those requests that read or wrote a part of a value.
+    pub parts: u64,
     last_arrival: Option<(usize, Duration)>,
     /// The participants that have run a tentative write.
     tentative: BTreeSet<(usize, RoundId)>,
+    /// The participants that have taken or appended a part of a value.
+    moving: BTreeSet<(usize, RoundId)>,
     /// The eviction count of each node that was building a replica at its last tick.
     building: BTreeMap<usize, u64>,
     primaries: BTreeMap<usize, Primary>,
@@ -156,6 +169,15 @@ impl Probes {
                 self.tentative.insert(participant);
             }
 
+            let runs = |name: &str| calls.iter().any(|(_, request)| has_name(request, name));
+            if runs(APPEND) {
+                Rare::MovedInParts.count(world);
+            }
+            if runs(APPEND) || runs(TAKE) {
+                self.moving.insert(participant);
+            }
+            self.parts += u64::from(runs(APPEND) || runs(TAKE) || runs(PART));
+
             let has_several_units = calls.first().map(|call| call.0) != calls.last().map(|call| call.0);
             if has_several_units && is_tentative {
                 Rare::TentativePipeline.count(world);
@@ -165,8 +187,12 @@ impl Probes {
         }
 
         // The fields are an absent anchor and the cut, which is 0 for an abort.
-        if *kind == FINISH && self.tentative.remove(&participant) && fields.iter().all(|byte| *byte == 0) {
+        let is_abort = fields.iter().all(|byte| *byte == 0);
+        if *kind == FINISH && self.tentative.remove(&participant) && is_abort {
             Rare::AbortAfterTentativeWrite.count(world);
+        }
+        if *kind == FINISH && self.moving.remove(&participant) && is_abort {
+            Rare::AbortAfterPart.count(world);
         }
     }
 
@@ -287,6 +313,13 @@ fn calls_of_step(fields: &[u8]) -> Option<(u8, Vec<Call<'_>>)> {
         calls.push((u32::from_le_bytes(*index), take_bytes(&mut encoded)?));
     }
     Some((timing, calls))
+}
+
+/// Returns whether a request, or the one that it wraps, has this name.
+fn has_name(request: &[u8], name: &str) -> bool {
+    let Ok(Some((Value::Array(args), _))) = parse_value(request, &Limits::default()) else { return false };
+
+    args.iter().take(3).any(|arg| arg.as_bytes() == Some(name.as_bytes()))
 }
 
 fn is_write(request: &[u8]) -> bool {

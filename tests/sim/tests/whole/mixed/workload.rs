@@ -406,6 +406,7 @@ impl Workload {
             1..16 if self.features.has(Feature::Subscribers) => &[commands::PUBLISH],
             16..34 if self.features.has(Feature::Expiry) => family.expiring(),
             34..46 => commands::GENERIC,
+            46..60 if self.features.has(Feature::SmallParts) => commands::MOVING,
             46..75 => family.others(),
             75..85 if self.features.has(Feature::FieldTtls) && family == Family::Hashes => commands::FIELD_TTLS,
             85..89 if self.features.has(Feature::RareCommands) => family.rare(),
