@@ -31,6 +31,10 @@ const GUARANTEED_BYTES: u64 = 1 << 20;
 /// Size up to which undo data is not worth an update of the node's total.
 const UNCOUNTED_BYTES: u64 = 4 << 10;
 
+/// Size from which an anchored round is undone in several steps, so that it neither stalls a worker nor outruns the
+/// replicas.
+const STEP_BYTES: usize = 1 << 20;
+
 thread_local! {
     /// The log that receives this thread's undo data.
     static ACTIVE: RefCell<Option<Box<UndoLog>>> = const { RefCell::new(None) };
@@ -38,7 +42,7 @@ thread_local! {
 
 /// The stamps of the large collections that were saved whole, by key hash. An undo restores them, because `WATCH` would
 /// take a new stamp for a change.
-pub type Stamps = BTreeMap<u64, u64>;
+type Stamps = BTreeMap<u64, u64>;
 
 /// The undo data of one round on this node.
 #[derive(Debug, Default)]
@@ -72,6 +76,8 @@ struct Records {
     term: Option<u64>,
     /// Whether the round has logged anything since [`UndoLog::take_waits`].
     has_new_entries: bool,
+    /// The number of records that an abort has undone so far.
+    undone: usize,
 }
 
 impl UndoLog {
@@ -140,7 +146,7 @@ impl UndoLog {
     }
 
     fn note_record(&mut self, number: PartitionId, wait: Option<CommitWait>) {
-        let first = Records { term: wait.map(|wait| wait.term), has_new_entries: true };
+        let first = Records { term: wait.map(|wait| wait.term), has_new_entries: true, undone: 0 };
         self.logged.entry(number).or_insert(first).has_new_entries = true;
     }
 
@@ -262,7 +268,7 @@ impl UndoLog {
     }
 
     /// Makes the changes final, or undoes them, in the partitions for which `is_held` is true. Fails if one of those
-    /// accepts no changes now, and must then be called again.
+    /// accepts no changes now, or if a large undo has more steps, and must then be called again.
     pub fn end(
         &mut self,
         replicator: Replicator<'_>,
@@ -272,11 +278,16 @@ impl UndoLog {
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<(), WireError> {
         // The logged changes are the later ones, so they are undone first.
-        while let Some((id, _)) = self.logged_as
-            && let Some(first) = self.logged.first_entry()
+        while let Some((id, anchor)) = self.logged_as
+            && let Some(mut first) = self.logged.first_entry()
         {
-            if is_held(*first.key()) {
-                commit_waits.extend(replicator.end_logged_round(view, *first.key(), id, ending, &self.stamps)?);
+            let number = *first.key();
+            if is_held(number) {
+                if ending == Ending::Abort {
+                    let bytes_max = if anchor.is_some() { STEP_BYTES } else { usize::MAX };
+                    replicator.undo_logged(view, (number, id), &mut first.get_mut().undone, bytes_max, &self.stamps)?;
+                }
+                commit_waits.extend(replicator.replication.log_end(number, id, ending == Ending::CommitAlone)?);
             }
             first.remove();
         }
@@ -380,21 +391,41 @@ impl Replicator<'_> {
         result
     }
 
-    /// Ends a round that has records in a partition. Returns the position of the end record.
-    pub fn end_logged_round(
+    /// Ends a round that an earlier primary has left open. The partition serves no key meanwhile, so this takes one step.
+    pub fn end_inherited_round(
         &self,
         view: &View,
         number: PartitionId,
         id: RoundId,
         ending: Ending,
-        stamps: &Stamps,
-    ) -> Result<Option<CommitWait>, WireError> {
+    ) -> Result<(), WireError> {
         if ending == Ending::Abort {
-            for effect in self.replication.logged_undo(number, id) {
-                self.undo(view, &effect, stamps, |_| true)?;
-            }
+            self.undo_logged(view, (number, id), &mut 0, usize::MAX, &Stamps::new())?;
         }
-        self.replication.log_end(number, id, ending == Ending::CommitAlone)
+        self.replication.log_end(number, id, false).map(drop)
+    }
+
+    /// Applies a round's undo records in a partition, except for the first `undone`. Fails if any remain after
+    /// `bytes_max`.
+    fn undo_logged(
+        &self,
+        view: &View,
+        (number, id): (PartitionId, RoundId),
+        undone: &mut usize,
+        bytes_max: usize,
+        stamps: &Stamps,
+    ) -> Result<(), WireError> {
+        let mut bytes = 0;
+        for effect in self.replication.logged_undo(number, id).iter().skip(*undone) {
+            if bytes >= bytes_max {
+                return Err(WireError::NotServing);
+            }
+
+            self.undo(view, effect, stamps, |_| true)?;
+            *undone += 1;
+            bytes += effect.len();
+        }
+        Ok(())
     }
 
     /// Applies one encoded undo effect. If other writes have taken the memory for the old value, an evictable key

@@ -532,7 +532,7 @@ impl Participant {
     }
 
     /// Applies the round's outcome and releases the locks. Appends the replies of the deferred calls before `cut`.
-    /// Returns `false` if a partition accepts no changes at the moment, in which case it must be called again.
+    /// Returns `false` if it must be called again, because a partition is paused or a large undo has more steps.
     pub fn end(&mut self, cx: &RoundContext<'_>, cut: Cut, has_deciders: bool, out: &mut Vec<u8>) -> bool {
         let node = cx.node;
         let tenures = &self.tenures;

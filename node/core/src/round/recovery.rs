@@ -11,7 +11,7 @@ use dcache_replication::commit::message::{Message, Status};
 use dcache_replication::commit::{Anchor, Cut, Deciders, RoundId, Vote};
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_replication::round_records::CommitCleanup;
-use dcache_replication::undo::{Ending, Stamps};
+use dcache_replication::undo::Ending;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -178,7 +178,7 @@ impl Task for Inherited {
         debug_assert!(ending == Ending::Abort || outcome != Some(Cut::ABORT), "an inherited round obeys its anchor");
 
         // If this fails, the round stays in the log, and the next node to serve the partition starts again.
-        let _ = cx.node.replicator().end_logged_round(cx.view, self.partition, self.id, ending, &Stamps::new());
+        let _ = cx.node.replicator().end_inherited_round(cx.view, self.partition, self.id, ending);
         cx.node.rounds.recovery.lock().inherited.remove(&(self.partition, self.id));
         true
     }

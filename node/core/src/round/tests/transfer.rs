@@ -26,6 +26,9 @@ const STREAM_GROUPS: &str = "XGROUP CREATE K g 0|XGROUP CREATE K h 0|XGROUP CREA
     XREADGROUP GROUP g one COUNT 300 STREAMS K >|XREADGROUP GROUP g two COUNT 200 STREAMS K >|\
     XREADGROUP GROUP h one COUNT 400 STREAMS K >|XACK K g 7-1|XDEL K 9-1";
 
+/// A script whose second write cannot fit, so that the first is undone.
+const RENAME_AND_FAIL: &str = "redis.call('RENAME', KEYS[1], KEYS[2]) redis.call('SETRANGE', KEYS[3], 100000000, 'x')";
+
 /// Returns three nodes of 64 MiB that evict only cached values.
 fn cluster_with(configure: impl FnOnce(&mut Metadata)) -> Cluster {
     let mut metadata = fixture::metadata(3);
@@ -113,7 +116,6 @@ fn every_type_keeps_its_state() {
 
 #[test]
 fn abort_restores_both_keys() {
-    let script = "redis.call('RENAME', KEYS[1], KEYS[2]) redis.call('SETRANGE', KEYS[3], 100000000, 'x')";
     let [a, b, c] = keys();
 
     for (value, old) in VALUES.into_iter().zip(VALUES.into_iter().rev()) {
@@ -125,12 +127,28 @@ fn abort_restores_both_keys() {
         let before = [state(&mut client, &a), state(&mut client, &b)];
         watcher.run(&format!("WATCH {a} {b}"));
 
-        let reply = client.call(&["EVAL", script, "3", &a, &b, &c]);
+        let reply = client.call(&["EVAL", RENAME_AND_FAIL, "3", &a, &b, &c]);
 
         assert!(reply.starts_with("-OOM"), "{reply}");
         assert_eq!([state(&mut client, &a), state(&mut client, &b)], before, "{value}");
         assert_eq!(watcher.request("MULTI\r\nEXEC"), "+OK|*0|", "{value}");
     }
+}
+
+#[test]
+fn large_undo_takes_several_steps() {
+    let [a, b, c] = keys();
+    let cluster = cluster_with(|metadata| default_namespace(metadata).consistency = Consistency::Strong);
+    let mut client = cluster.client(0, Gateway);
+    fill_hash(&mut client, &a, 5);
+    fill_hash(&mut client, &b, 20);
+    let before = [state(&mut client, &a), state(&mut client, &b)];
+
+    let reply = client.call(&["EVAL", RENAME_AND_FAIL, "3", &a, &b, &c]);
+
+    assert!(reply.starts_with("-OOM"), "{reply}");
+    assert!(cluster.nodes[1].has_locks(), "the undo of the target is still in progress");
+    assert!([state(&mut client, &a), state(&mut client, &b)] == before);
 }
 
 #[test]
