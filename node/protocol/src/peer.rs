@@ -535,7 +535,7 @@ mod tests {
         assert_eq!(
             names.join(" "),
             "dcache.acts dcache.block dcache.poll dcache.copies dcache.exec dcache.mark dcache.marks dcache.markvia \
-             dcache.memcached dcache.script dcache.talk dcache.watch dcache.read dcache.sync"
+             dcache.memcached dcache.script dcache.talk dcache.watch dcache.read dcache.sync dcache.room"
         );
 
         for command in PeerCommand::ALL {
