@@ -4,7 +4,7 @@
 //! It is either kept in memory, or *logged* in the partition (`round_records.rs`) so that it survives a failover.
 
 use super::apply::{Applier, Stored};
-use super::commit_wait::CommitWait;
+use super::commit_wait::{CommitState, CommitWait};
 use super::effect::{self, Effect};
 use super::{Partition, Replication, Replicator};
 use crate::commit::message::{put_bytes, take_bytes};
@@ -20,6 +20,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 /// Maximum size of one round's undo data on one node. The parts of a value that moves do not count, because the node has
 /// agreed to hold them (`core/src/node/room.rs`).
@@ -34,6 +35,9 @@ const UNCOUNTED_BYTES: u64 = 4 << 10;
 /// Size from which an anchored round is undone in several steps, so that it neither stalls a worker nor outruns the
 /// replicas.
 const STEP_BYTES: usize = 1 << 20;
+
+/// Maximum time for which such a step waits until the replicas have the previous one.
+const STEP_TIMEOUT: Duration = Duration::from_millis(500);
 
 thread_local! {
     /// The log that receives this thread's undo data.
@@ -76,8 +80,16 @@ struct Records {
     term: Option<u64>,
     /// Whether the round has logged anything since [`UndoLog::take_waits`].
     has_new_entries: bool,
-    /// The number of records that an abort has undone so far.
+    progress: UndoProgress,
+}
+
+/// The progress of an abort in one partition.
+#[derive(Debug, Default)]
+struct UndoProgress {
+    /// The number of records that have been undone.
     undone: usize,
+    /// The end of the previous step in the log, and the time until which the next one waits for it.
+    last_step: Option<(CommitWait, Duration)>,
 }
 
 impl UndoLog {
@@ -146,7 +158,8 @@ impl UndoLog {
     }
 
     fn note_record(&mut self, number: PartitionId, wait: Option<CommitWait>) {
-        let first = Records { term: wait.map(|wait| wait.term), has_new_entries: true, undone: 0 };
+        let first =
+            Records { term: wait.map(|wait| wait.term), has_new_entries: true, progress: UndoProgress::default() };
         self.logged.entry(number).or_insert(first).has_new_entries = true;
     }
 
@@ -285,7 +298,13 @@ impl UndoLog {
             if is_held(number) {
                 if ending == Ending::Abort {
                     let bytes_max = if anchor.is_some() { STEP_BYTES } else { usize::MAX };
-                    replicator.undo_logged(view, (number, id), &mut first.get_mut().undone, bytes_max, &self.stamps)?;
+                    replicator.undo_logged(
+                        view,
+                        (number, id),
+                        &mut first.get_mut().progress,
+                        bytes_max,
+                        &self.stamps,
+                    )?;
                 }
                 commit_waits.extend(replicator.replication.log_end(number, id, ending == Ending::CommitAlone)?);
             }
@@ -400,29 +419,36 @@ impl Replicator<'_> {
         ending: Ending,
     ) -> Result<(), WireError> {
         if ending == Ending::Abort {
-            self.undo_logged(view, (number, id), &mut 0, usize::MAX, &Stamps::new())?;
+            self.undo_logged(view, (number, id), &mut UndoProgress::default(), usize::MAX, &Stamps::new())?;
         }
         self.replication.log_end(number, id, false).map(drop)
     }
 
-    /// Applies a round's undo records in a partition, except for the first `undone`. Fails if any remain after
-    /// `bytes_max`.
+    /// Applies a round's undo records in a partition, up to `bytes_max` of them. Fails if any remain.
     fn undo_logged(
         &self,
         view: &View,
         (number, id): (PartitionId, RoundId),
-        undone: &mut usize,
+        progress: &mut UndoProgress,
         bytes_max: usize,
         stamps: &Stamps,
     ) -> Result<(), WireError> {
+        if let Some((wait, until)) = &progress.last_step
+            && self.now() < *until
+            && matches!(self.replication.commit_state(wait), CommitState::Waiting(_))
+        {
+            return Err(WireError::NotServing);
+        }
+
         let mut bytes = 0;
-        for effect in self.replication.logged_undo(number, id).iter().skip(*undone) {
+        for effect in self.replication.logged_undo(number, id).iter().skip(progress.undone) {
             if bytes >= bytes_max {
+                progress.last_step = self.replication.wait_for_log(number)?.zip(Some(self.now() + STEP_TIMEOUT));
                 return Err(WireError::NotServing);
             }
 
             self.undo(view, effect, stamps, |_| true)?;
-            *undone += 1;
+            progress.undone += 1;
             bytes += effect.len();
         }
         Ok(())
