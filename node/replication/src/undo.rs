@@ -4,13 +4,13 @@
 //! It is either kept in memory, or *logged* in the partition (`round_records.rs`) so that it survives a failover.
 
 use super::apply::{Applier, Stored};
-use super::commit_wait::CommitWait;
+use super::commit_wait::{CommitState, CommitWait};
 use super::effect::{self, Effect};
 use super::{Partition, Replication, Replicator};
 use crate::commit::message::{put_bytes, take_bytes};
 use crate::commit::{Anchor, LaneId, RoundId};
 use crate::reply_buffer::ReplyBuffer;
-use dcache_engine::{AnsweredMiss, Class, EntryChange, ValueRef, saves_undo, set_saves_undo};
+use dcache_engine::{AnsweredMiss, Class, EntryChange, ValueRef, is_taking_part, saves_undo, set_saves_undo};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::error::WireError;
 use dcache_protocol::{PartitionId, Slot};
@@ -20,8 +20,10 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
-/// Maximum size of one round's undo data on one node.
+/// Maximum size of one round's undo data on one node. The parts of a value that moves do not count, because the node has
+/// agreed to hold them (`core/src/node/room.rs`).
 const BYTES_MAX: u64 = 64 << 20;
 
 /// Size up to which undo data is kept even if the node's memory for clients is exhausted.
@@ -30,6 +32,13 @@ const GUARANTEED_BYTES: u64 = 1 << 20;
 /// Size up to which undo data is not worth an update of the node's total.
 const UNCOUNTED_BYTES: u64 = 4 << 10;
 
+/// Size from which an anchored round is undone in several steps, so that it neither stalls a worker nor outruns the
+/// replicas.
+const STEP_BYTES: usize = 1 << 20;
+
+/// Maximum time for which such a step waits until the replicas have the previous one.
+const STEP_TIMEOUT: Duration = Duration::from_millis(500);
+
 thread_local! {
     /// The log that receives this thread's undo data.
     static ACTIVE: RefCell<Option<Box<UndoLog>>> = const { RefCell::new(None) };
@@ -37,7 +46,7 @@ thread_local! {
 
 /// The stamps of the large collections that were saved whole, by key hash. An undo restores them, because `WATCH` would
 /// take a new stamp for a change.
-pub type Stamps = BTreeMap<u64, u64>;
+type Stamps = BTreeMap<u64, u64>;
 
 /// The undo data of one round on this node.
 #[derive(Debug, Default)]
@@ -71,6 +80,16 @@ struct Records {
     term: Option<u64>,
     /// Whether the round has logged anything since [`UndoLog::take_waits`].
     has_new_entries: bool,
+    progress: UndoProgress,
+}
+
+/// The progress of an abort in one partition.
+#[derive(Debug, Default)]
+struct UndoProgress {
+    /// The number of records that have been undone.
+    undone: usize,
+    /// The end of the previous step in the log, and the time until which the next one waits for it.
+    last_step: Option<(CommitWait, Duration)>,
 }
 
 impl UndoLog {
@@ -139,7 +158,8 @@ impl UndoLog {
     }
 
     fn note_record(&mut self, number: PartitionId, wait: Option<CommitWait>) {
-        let first = Records { term: wait.map(|wait| wait.term), has_new_entries: true };
+        let first =
+            Records { term: wait.map(|wait| wait.term), has_new_entries: true, progress: UndoProgress::default() };
         self.logged.entry(number).or_insert(first).has_new_entries = true;
     }
 
@@ -203,7 +223,8 @@ impl UndoLog {
             _ => (false, 0),
         };
 
-        self.is_full |= self.bytes + bytes > self.bytes_max;
+        let counts = !is_taking_part();
+        self.is_full |= counts && self.bytes + bytes > self.bytes_max;
         if self.is_full {
             return self.is_best_effort;
         }
@@ -222,7 +243,9 @@ impl UndoLog {
 
             let start = self.effects.len();
             effect::push_to_chunk(tagged, &mut self.effects);
-            self.bytes += (self.effects.len() - start) as u64;
+            if counts {
+                self.bytes += (self.effects.len() - start) as u64;
+            }
             self.count += 1;
 
             let Some(round) = self.logged_as.filter(|_| replication.is_replicated(namespace)) else {
@@ -258,7 +281,7 @@ impl UndoLog {
     }
 
     /// Makes the changes final, or undoes them, in the partitions for which `is_held` is true. Fails if one of those
-    /// accepts no changes now, and must then be called again.
+    /// accepts no changes now, or if a large undo has more steps, and must then be called again.
     pub fn end(
         &mut self,
         replicator: Replicator<'_>,
@@ -268,11 +291,22 @@ impl UndoLog {
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<(), WireError> {
         // The logged changes are the later ones, so they are undone first.
-        while let Some((id, _)) = self.logged_as
-            && let Some(first) = self.logged.first_entry()
+        while let Some((id, anchor)) = self.logged_as
+            && let Some(mut first) = self.logged.first_entry()
         {
-            if is_held(*first.key()) {
-                commit_waits.extend(replicator.end_logged_round(view, *first.key(), id, ending, &self.stamps)?);
+            let number = *first.key();
+            if is_held(number) {
+                if ending == Ending::Abort {
+                    let bytes_max = if anchor.is_some() { STEP_BYTES } else { usize::MAX };
+                    replicator.undo_logged(
+                        view,
+                        (number, id),
+                        &mut first.get_mut().progress,
+                        bytes_max,
+                        &self.stamps,
+                    )?;
+                }
+                commit_waits.extend(replicator.replication.log_end(number, id, ending == Ending::CommitAlone)?);
             }
             first.remove();
         }
@@ -376,21 +410,48 @@ impl Replicator<'_> {
         result
     }
 
-    /// Ends a round that has records in a partition. Returns the position of the end record.
-    pub fn end_logged_round(
+    /// Ends a round that an earlier primary has left open. The partition serves no key meanwhile, so this takes one step.
+    pub fn end_inherited_round(
         &self,
         view: &View,
         number: PartitionId,
         id: RoundId,
         ending: Ending,
-        stamps: &Stamps,
-    ) -> Result<Option<CommitWait>, WireError> {
+    ) -> Result<(), WireError> {
         if ending == Ending::Abort {
-            for effect in self.replication.logged_undo(number, id) {
-                self.undo(view, &effect, stamps, |_| true)?;
-            }
+            self.undo_logged(view, (number, id), &mut UndoProgress::default(), usize::MAX, &Stamps::new())?;
         }
-        self.replication.log_end(number, id, ending == Ending::CommitAlone)
+        self.replication.log_end(number, id, false).map(drop)
+    }
+
+    /// Applies a round's undo records in a partition, up to `bytes_max` of them. Fails if any remain.
+    fn undo_logged(
+        &self,
+        view: &View,
+        (number, id): (PartitionId, RoundId),
+        progress: &mut UndoProgress,
+        bytes_max: usize,
+        stamps: &Stamps,
+    ) -> Result<(), WireError> {
+        if let Some((wait, until)) = &progress.last_step
+            && self.now() < *until
+            && matches!(self.replication.commit_state(wait), CommitState::Waiting(_))
+        {
+            return Err(WireError::NotServing);
+        }
+
+        let mut bytes = 0;
+        for effect in self.replication.logged_undo(number, id).iter().skip(progress.undone) {
+            if bytes >= bytes_max {
+                progress.last_step = self.replication.wait_for_log(number)?.zip(Some(self.now() + STEP_TIMEOUT));
+                return Err(WireError::NotServing);
+            }
+
+            self.undo(view, effect, stamps, |_| true)?;
+            progress.undone += 1;
+            bytes += effect.len();
+        }
+        Ok(())
     }
 
     /// Applies one encoded undo effect. If other writes have taken the memory for the old value, an evictable key

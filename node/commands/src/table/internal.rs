@@ -7,6 +7,7 @@ use super::streams::STREAMS;
 use crate::{Categories, Command, Dispatch, Docs, Flags, Handler, KeySpec, Routing};
 use dcache_keyspace::internal::{self, MISS, PEEK, PUT, REMOVE, XPROBE};
 use dcache_keyspace::stream::read;
+use dcache_keyspace::transfer::{self, APPEND, TAKE};
 
 /// The group makes [`Command::reports_own_changes`] true.
 const DOCS: Docs = docs("generic", "", "", "", &[]);
@@ -29,6 +30,8 @@ pub(super) const ROWS: &[Command] = &[
         Dispatch::Keys(internal::write),
     ),
     row(REMOVE, 4, Flags::WRITE, Categories::NONE, WRAPPED_WRITE, DOCS, Dispatch::Keys(internal::write)),
+    row(TAKE, 5, Flags::WRITE, Categories::NONE, WRITE, DOCS, Dispatch::Keys(transfer::take)),
+    row(APPEND, 5, Flags::WRITE, Categories::NONE, WRITE, DOCS, Dispatch::Keys(transfer::append)),
     // A memcached read and a memcached write in a run.
     row("dcache.memcached-read", -3, Flags::READONLY, Categories::NONE, READ, DOCS, Dispatch::Node(Handler::Memcached)),
     row(
