@@ -135,11 +135,16 @@ impl Composed<'_> {
         self.ask(transfer.database, &[request]).map(drop)
     }
 
-    /// Anchors the round, and fails if a node that stores one of the keys has no room.
+    /// Anchors the round and asks for room. Like any refused write, a lack of room undoes the whole request.
     fn prepare(&mut self, shipment: Shipment<'_>) -> Result<(), WireError> {
+        self.owners.protect([shipment.source, shipment.target])?;
+        self.ask_for_room(shipment).map_err(|error| self.owners.abort(AbortCause::Failed(error)))
+    }
+
+    /// Fails if a node that stores one of the keys has no room.
+    fn ask_for_room(&mut self, shipment: Shipment<'_>) -> Result<(), WireError> {
         let Composed { node, view, .. } = *self;
         let keys = [shipment.source, shipment.target];
-        self.owners.protect(keys)?;
 
         let mut holders: BTreeSet<_> = keys.into_iter().flat_map(|key| node.holders_of(view, key)).collect();
         if holders.remove(&view.me) {

@@ -213,6 +213,9 @@ fn value_that_cannot_fit_evicts_nothing() {
         assert!(reply.starts_with("-OOM") && reply.contains("nothing was changed"), "{reply}");
     }
 
+    let reply = client.request(&format!("MULTI\r\nDEL {b}\r\nRENAME {a} {b}\r\nEXEC"));
+    assert!(reply.contains("nothing was changed"), "{reply}");
+
     assert_eq!(client.request(&format!("RENAMENX {a} {b}")), ":0|");
     assert_eq!(client.request(&format!("HLEN {a}\r\nGET {b}\r\nGET {{{b}}}cached")), ":350|$3|old|$4|text|");
 }
