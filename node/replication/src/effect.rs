@@ -306,94 +306,64 @@ impl<'a> Effect<'a> {
 
         match self {
             Effect::Set { database, slot, key, value, class, expires_at_ms } => {
-                out.put_u8(1 | class_bits(*class));
-                out.put_u16_le(*database);
-                out.put_u16_le(*slot);
+                put_head(out, 1 | class_bits(*class), *database, *slot);
                 out.put_u64_le(expiry(expires_at_ms));
-                out.put_u32_le(key.len() as u32);
-                out.put_slice(key);
+                put_key(out, key);
                 out.put_slice(value);
             }
             Effect::Block { database, slot, key, block, expires_at_ms } => {
-                out.put_u8(7);
-                out.put_u16_le(*database);
-                out.put_u16_le(*slot);
+                put_head(out, 7, *database, *slot);
                 out.put_u64_le(expiry(expires_at_ms));
-                out.put_u32_le(key.len() as u32);
-                out.put_slice(key);
+                put_key(out, key);
                 out.put_slice(block);
             }
             Effect::Elements { database, slot, key, expires_at_ms, kind, is_first, is_last, ops } => {
-                out.put_u8(8);
-                out.put_u16_le(*database);
-                out.put_u16_le(*slot);
+                put_head(out, 8, *database, *slot);
                 out.put_u64_le(expiry(expires_at_ms));
                 out.put_u8(*kind);
                 out.put_u8(u8::from(*is_first) | u8::from(*is_last) << 1);
-                out.put_u32_le(key.len() as u32);
-                out.put_slice(key);
+                put_key(out, key);
                 out.put_slice(ops);
             }
             Effect::Edit { database, slot, key, ops } => {
-                out.put_u8(9);
-                out.put_u16_le(*database);
-                out.put_u16_le(*slot);
-                out.put_u32_le(key.len() as u32);
-                out.put_slice(key);
+                put_head(out, 9, *database, *slot);
+                put_key(out, key);
                 out.put_slice(ops);
             }
             Effect::Splice { database, slot, key, at, bytes } => {
-                out.put_u8(10);
-                out.put_u16_le(*database);
-                out.put_u16_le(*slot);
+                put_head(out, 10, *database, *slot);
                 out.put_u64_le(*at);
-                out.put_u32_le(key.len() as u32);
-                out.put_slice(key);
+                put_key(out, key);
                 out.put_slice(bytes);
             }
             Effect::Range { database, slot, key, range } => {
-                out.put_u8(17);
-                out.put_u16_le(*database);
-                out.put_u16_le(*slot);
+                put_head(out, 17, *database, *slot);
                 out.put_u64_le(range.total);
                 out.put_u64_le(range.at);
-                out.put_u32_le(key.len() as u32);
-                out.put_slice(key);
+                put_key(out, key);
                 out.put_slice(range.bytes);
             }
             Effect::Patch { database, slot, key, patch } => {
-                out.put_u8(15);
-                out.put_u16_le(*database);
-                out.put_u16_le(*slot);
-                out.put_u32_le(key.len() as u32);
-                out.put_slice(key);
+                put_head(out, 15, *database, *slot);
+                put_key(out, key);
                 patch.encode(|part| out.put_slice(part));
             }
             Effect::Truncate { database, slot, key, length, class } => {
-                out.put_u8(16 | class_bits(*class));
-                out.put_u16_le(*database);
-                out.put_u16_le(*slot);
+                put_head(out, 16 | class_bits(*class), *database, *slot);
                 out.put_u64_le(*length);
                 out.put_slice(key);
             }
             Effect::Tags { database, slot, key, tags } => {
-                out.put_u8(12);
-                out.put_u16_le(*database);
-                out.put_u16_le(*slot);
-                out.put_u32_le(key.len() as u32);
-                out.put_slice(key);
+                put_head(out, 12, *database, *slot);
+                put_key(out, key);
                 out.put_slice(tags.bytes());
             }
             Effect::Remove { database, slot, key } => {
-                out.put_u8(2);
-                out.put_u16_le(*database);
-                out.put_u16_le(*slot);
+                put_head(out, 2, *database, *slot);
                 out.put_slice(key);
             }
             Effect::Expiry { database, slot, key, expires_at_ms } => {
-                out.put_u8(3);
-                out.put_u16_le(*database);
-                out.put_u16_le(*slot);
+                put_head(out, 3, *database, *slot);
                 out.put_u64_le(expiry(expires_at_ms));
                 out.put_slice(key);
             }
@@ -402,14 +372,11 @@ impl<'a> Effect<'a> {
                 out.put_u16_le(database.unwrap_or(ALL));
             }
             Effect::Part { database, slot, key, expires_at_ms, total, class, offset, bytes } => {
-                out.put_u8(5 | class_bits(*class));
-                out.put_u16_le(*database);
-                out.put_u16_le(*slot);
+                put_head(out, 5 | class_bits(*class), *database, *slot);
                 out.put_u64_le(expiry(expires_at_ms));
                 out.put_u64_le(*total);
                 out.put_u64_le(*offset);
-                out.put_u32_le(key.len() as u32);
-                out.put_slice(key);
+                put_key(out, key);
                 out.put_slice(bytes);
             }
         }
@@ -564,6 +531,21 @@ pub fn addressed(bytes: &[u8]) -> (Option<NodeId>, &[u8]) {
         Some(([FOR, node @ ..], rest)) => (Some(NodeId(u64::from_le_bytes(*node))), rest),
         _ => (None, bytes),
     }
+}
+
+/// Appends the fields that start every effect on a key.
+#[inline]
+fn put_head(out: &mut impl BufMut, first: u8, database: u16, slot: u16) {
+    out.put_u8(first);
+    out.put_u16_le(database);
+    out.put_u16_le(slot);
+}
+
+/// Appends a key that other fields follow, as [`key_of`] reads it.
+#[inline]
+fn put_key(out: &mut impl BufMut, key: &[u8]) {
+    out.put_u32_le(key.len() as u32);
+    out.put_slice(key);
 }
 
 fn class_bits(class: Option<Class>) -> u8 {

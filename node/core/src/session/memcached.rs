@@ -159,21 +159,16 @@ impl Session {
                     false => continue,
                 }
             }
-            let rest = &input[consumed..];
+
+            let skipped = self.reading.skipped.min(input.len() - consumed);
+            self.reading.skipped -= skipped;
+            consumed += skipped;
             if self.reading.skipped > 0 {
-                let skipped = self.reading.skipped.min(rest.len());
-                self.reading.skipped -= skipped;
-                consumed += skipped;
-                if self.reading.skipped > 0 {
-                    break Step::NeedInput { wanted: 1 };
-                }
-                continue;
+                break Step::NeedInput { wanted: 1 };
             }
-            let next = match self.reading.is_binary() {
-                true => binary::next(rest, self.needs_login()),
-                false => read::next(rest, &mut self.reading.searched),
-            };
-            let (request, length) = match next {
+
+            let rest = &input[consumed..];
+            let (request, length) = match self.next_memcached(rest) {
                 NextInInput::Request(request, length) => (request, length),
                 NextInInput::Wanted(wanted) => break Step::NeedInput { wanted },
                 NextInInput::Refused(text, skipped) => {
@@ -241,6 +236,14 @@ impl Session {
         stats.bytes_out.add(out.len().saturating_sub(written) as u64);
         self.client.waiting_bytes.store(u32::try_from(input.len() - consumed).unwrap_or(u32::MAX), Relaxed);
         Advance { consumed, step, commit_waits: Vec::new(), held: Vec::new() }
+    }
+
+    /// Parses the request at the start of `input`, in the connection's protocol.
+    fn next_memcached<'a>(&mut self, input: &'a [u8]) -> NextInInput<'a> {
+        match self.reading.is_binary() {
+            true => binary::next(input, self.needs_login()),
+            false => read::next(input, &mut self.reading.searched),
+        }
     }
 
     /// Returns whether the request must wait for the client's earlier requests to complete, by the rules of
