@@ -275,11 +275,6 @@ impl Process {
         Member { node: self.record.id, incarnation: self.record.incarnation }
     }
 
-    /// Writes the partitions' outgoing replication messages to the links.
-    pub fn flush(&self) {
-        self.with(|core| self.shared.replication_links.flush(core));
-    }
-
     pub fn beat(self: &Rc<Self>, input: Input) {
         let mut out = Vec::new();
         self.with(|_| self.beats.borrow_mut().step(net::monotonic(), input, &mut out));

@@ -14,6 +14,9 @@ use tokio::time::sleep;
 /// The most requests that one command, or one pipeline of single-key commands, may cause for each node.
 const MESSAGES_PER_NODE: u64 = 10;
 
+/// The bytes of a pipeline that may cost as much as one command. A connection reads a longer one in several batches.
+const BATCH_BYTES: usize = 256 << 10;
+
 /// The number of commands in a long pipeline.
 const LONG_PIPELINE: usize = 100;
 
@@ -63,7 +66,10 @@ impl Driver {
         let is_bounded = matches!(units, [Unit { form: Form::Command, .. }]) || is_one_run;
         // The requests of a pipeline for one node are forwarded one by one, but travel together.
         let messages = if units.len() > 1 { after.flights - before.flights } else { after.messages - before.messages };
-        if is_bounded && messages > MESSAGES_PER_NODE * self.world.layout.nodes as u64 {
+
+        let bytes: usize = units.iter().flat_map(|unit| unit.requests.iter().flatten()).map(String::len).sum();
+        let batches = 1 + bytes / BATCH_BYTES;
+        if is_bounded && messages > MESSAGES_PER_NODE * (batches * self.world.layout.nodes) as u64 {
             return Err(format!("messages: {} units, starting with {}, took {messages}", units.len(), units[0]));
         }
         Ok(())

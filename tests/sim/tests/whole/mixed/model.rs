@@ -68,6 +68,16 @@ pub struct Change {
     pub before: Vec<(KeyId, Option<Rc<Entry>>)>,
 }
 
+/// A concurrent change of one key.
+#[derive(PartialEq)]
+pub struct Step<'a> {
+    key: KeyId,
+    number: u64,
+    connection: Option<u64>,
+    /// The entry that the change left, which may depend on when its unit read another key.
+    after: &'a Option<Rc<Entry>>,
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct State {
     pub entries: Vec<Option<Rc<Entry>>>,
@@ -166,17 +176,25 @@ impl State {
         states
     }
 
-    /// Returns the order in which concurrent units have changed each key, as the key, the number and the connection.
-    /// Two orders can lead to the same entries, but differ in what a failure leaves of them.
-    pub fn concurrent_order(&self) -> Vec<(KeyId, u64, Option<u64>)> {
+    /// Returns the order in which concurrent units have changed each key. Two orders can lead to the same entries, but
+    /// differ in what a failure leaves of them.
+    pub fn concurrent_order(&self) -> Vec<Step<'_>> {
+        let mut entries: Vec<_> = self.entries.iter().collect();
         let mut order = Vec::new();
-        for change in self.changes.iter().filter(|change| change.is_concurrent) {
+
+        for change in self.changes.iter().rev() {
             // An expiry has no number, so its time stands in.
             let number = if change.unit == 0 { change.at.as_micros() as u64 } else { change.unit };
-            order.extend(change.before.iter().map(|(key, _)| (*key, number, change.connection)));
+
+            for (key, before) in change.before.iter().rev() {
+                let after = std::mem::replace(&mut entries[*key], before);
+                if change.is_concurrent {
+                    order.push(Step { key: *key, number, connection: change.connection, after });
+                }
+            }
         }
 
-        order.sort_by_key(|(key, _, _)| *key);
+        order.sort_by_key(|step| step.key);
         order
     }
 

@@ -562,15 +562,12 @@ fn is_same_reply(unit: &Unit, expected: &Value, actual: &Value) -> bool {
 /// Keeps one of the states with the same entries and the same order of concurrent changes: the first of those in which
 /// the fewest connections have lost a write.
 fn dedup(states: &mut Vec<State>) {
-    let mut orders = Vec::new();
     for mut state in std::mem::take(states) {
-        let order = state.concurrent_order();
-        let mut known = states.iter_mut().zip(&orders);
+        let is_same =
+            |other: &State| other.entries == state.entries && other.concurrent_order() == state.concurrent_order();
 
-        let Some((kept, _)) = known.find(|(other, its_order)| **its_order == order && other.entries == state.entries)
-        else {
+        let Some(kept) = states.iter_mut().find(|other| is_same(other)) else {
             states.push(state);
-            orders.push(order);
             continue;
         };
 

@@ -134,11 +134,11 @@ impl Driver {
 
         let uses = |unit: &Unit, name: &str| unit.keys.iter().any(|key| self.workload.keys[*key].name == name);
         let next = blocked.iter().filter(|other| uses(other.unit, &command[2]));
-        let is_affected =
-            |unit: &Unit| uses(unit, &command[2]) || next.clone().any(|other| !other.unit.keys.is_disjoint(&unit.keys));
+        let uses_destination_only = |unit: &Unit| uses(unit, &command[2]) && !uses(unit, &command[1]);
+        let meets_next = |unit: &Unit| next.clone().any(|other| !other.unit.keys.is_disjoint(&unit.keys));
 
         let mut early = later.iter().filter(|write| write.span.start <= waiter.span.end);
-        early.any(|write| is_affected(write.unit) && !uses(write.unit, &command[1]))
+        early.any(|write| uses_destination_only(write.unit) || meets_next(write.unit))
     }
 
     fn check_finished(&mut self, Finished { client, unit, outcome, span }: &Finished<'_>) -> Checked {
