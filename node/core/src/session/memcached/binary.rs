@@ -166,9 +166,11 @@ impl Frame<'_> {
     /// Returns the `name`, `verb` and `args` of the [`KeyCommand`], if the request operates on a key.
     fn text_command(&self) -> Option<(&'static str, &'static str, String)> {
         use Operation::*;
+
         let operation = Operation::of(self.id);
         let extra = |from: usize, to: usize| big_endian(self.extras.get(from..to).unwrap_or_default());
         let cas = if self.cas == 0 { String::new() } else { format!("C{}", self.cas) };
+
         Some(match operation {
             Get => ("get", "gets", String::new()),
             GetAndTouch => ("gat", "gats", extra(0, 4).to_string()),
