@@ -302,6 +302,9 @@ impl Locks {
         if id == Thin::id_in(lock.slot) || (id == SET_ID && own.thin_set.contains(lock.slot)) {
             return true;
         }
+
+        // A thin claim has no entries in other slots, and no number in the table.
+        let id = if Thin::is_id(id) { 0 } else { id };
         let passes_turns = own.passes_turns.load(Relaxed) != 0;
         self.counts.thin_in(lock.slot).is_none() && self.table.lock().admits_command(id, lock, passes_turns)
     }

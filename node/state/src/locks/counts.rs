@@ -67,6 +67,11 @@ impl Thin {
         THIN | u32::from(slot)
     }
 
+    /// Returns whether `id` stands for a thin claim or a set of them.
+    pub fn is_id(id: u32) -> bool {
+        id & THIN != 0
+    }
+
     /// Returns the kind of holder. A script's number is known only to its claim.
     pub fn holder(self) -> Holder {
         if self.word & SCRIPT == 0 { Holder::Brief } else { Holder::Script(0) }

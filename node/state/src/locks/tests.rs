@@ -193,6 +193,21 @@ fn thin_set_holds_each_written_slot() {
 }
 
 #[test]
+fn thin_holder_is_a_stranger_in_other_slots() {
+    let locks = locks();
+    let _holder = queued(&locks, Holder::Round, &[write(3, 1)]);
+    let admitted = || [write(3, 1), write(3, 2)].map(|lock| admits(&locks, lock));
+
+    let key_guard = locks.enter_thin_set(0, &[write(1, 1), write(2, 1)]).expect("the slots are free");
+    assert_eq!(admitted(), [false, true]);
+    drop(key_guard);
+
+    let claim = thin(&locks, Holder::Brief, 1).expect("the slot is free");
+    let _key_guard = locks.act_for(0, &claim);
+    assert_eq!(admitted(), [false, true]);
+}
+
+#[test]
 fn refused_thin_set_keeps_no_slot() {
     let locks = locks();
     let _holder = thin(&locks, Holder::Script(1), 100);
