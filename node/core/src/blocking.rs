@@ -399,10 +399,15 @@ impl Waiters {
 
     fn forget(&self, waiter: &Waiter) {
         self.unplace(waiter);
-        let mut queues = self.queues.lock();
-        if queues.own.remove(&waiter.token).is_some() {
+        if self.queues.lock().own.remove(&waiter.token).is_some() {
             self.own_count.fetch_sub(1, Relaxed);
         }
+        self.unregister(waiter);
+    }
+
+    /// Withdraws a waiter from the owners that have registered it, which pass its turns on.
+    fn unregister(&self, waiter: &Waiter) {
+        let mut queues = self.queues.lock();
         for node in std::mem::take(&mut *waiter.known_at.lock()) {
             match node == waiter.me {
                 true => queues.give_up(self, node, waiter.token),
@@ -650,6 +655,13 @@ impl Blocked {
         self.retry_at = self.poll_interval.map(|interval| now + interval);
         // The retry determines again which queues the waiter belongs in.
         self.registry.unplace(&self.waiter);
+
+        // The last attempt waits for held keys like any other command, so none may be held for this waiter.
+        if self.is_last_attempt {
+            self.registry.unregister(&self.waiter);
+            node.serve_scheduled(self.origin.worker);
+        }
+
         self.waiter.track_keys(node);
         gateway::blocking::resume(node, self)
     }

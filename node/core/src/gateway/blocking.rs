@@ -282,9 +282,9 @@ impl Attempt<'_> {
             return Ok(Answer::Empty);
         }
 
-        // A probe and the last attempt leave the registration in place.
+        // A probe leaves the registration in place.
         let is_probe = command.is_write() && !question.consumes;
-        if let Some(blocked) = self.blocked.as_ref().filter(|blocked| !blocked.is_last_attempt && !is_probe) {
+        if let Some(blocked) = self.blocked.as_ref().filter(|_| !is_probe) {
             blocked.is_unknown_at(*owner);
         }
         Ok(Answer::Data(reply))

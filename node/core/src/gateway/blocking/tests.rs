@@ -498,6 +498,33 @@ fn last_attempt_times_out_on_an_empty_key() {
 }
 
 #[test]
+fn last_attempt_does_not_wait_for_its_own_turn() {
+    let key = key_of(1, 3, 0);
+
+    for gateway in [1, 2] {
+        let cluster = Cluster::new(3);
+        cluster.exchange_interests();
+        let mut pusher = cluster.client(1, ListenerKind::Gateway);
+
+        let mut first = waiting(&cluster, 0, &format!("BLPOP {key} 0"));
+        pusher.run(&format!("RPUSH {key} a"));
+        let mut second = waiting(&cluster, gateway, &format!("BLPOP {} {key} 0.1", key_of(0, 3, 0)));
+        cluster.exchange_interests();
+        assert_eq!(first.received(), popped(&key, "a"));
+
+        pusher.run(&format!("RPUSH {key} b"));
+        assert!(cluster.nodes[1].has_locks(), "the key is held");
+        fixture::pass(Duration::from_millis(110));
+
+        let blocked = second.blocked.take().expect("the client is blocked");
+        let _attempt = blocked.poll(&second.node);
+        cluster.exchange_interests();
+        assert!(!cluster.nodes[1].blocking.has_remote_waiter(0, key.as_bytes()), "on node {gateway}");
+        assert!(!cluster.nodes[1].has_locks(), "on node {gateway}");
+    }
+}
+
+#[test]
 fn blocked_client_follows_slot_move() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
