@@ -98,7 +98,8 @@ fn regression_seeds_pass() {
 #[test]
 fn raised_failure_timeout_stays_linearizable() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40).div_ceil(8));
-    let setting = Setting { failure_timeout: "2200ms".parse().expect("in range"), ..Setting::default() };
+    let is_traced = std::env::var("DCACHE_SIM_TRACE").is_ok();
+    let setting = Setting { failure_timeout: "2200ms".parse().expect("in range"), is_traced, ..Setting::default() };
     let mut terms = 0;
     for seed in first..first + seeds {
         let outcome = world::run(seed, setting);

@@ -596,10 +596,14 @@ impl World {
         let tasks = self.start_clients_and_faults();
         sleep((CALM_FROM + MS * 500).saturating_sub(now())).await;
         self.heal().await;
+
+        // A proposal that a fault has swallowed is repeated after its timeout, which grows with the failure timeout.
+        let recovered = now() + self.setting.failure_timeout.proposal() + MS * 500;
         for task in tasks {
             task.await.expect("no task panics");
         }
-        sleep(CHECK_FROM.saturating_sub(now())).await;
+
+        sleep(recovered.max(CHECK_FROM).saturating_sub(now())).await;
         client::check_calm(self.clone()).await;
     }
 

@@ -359,8 +359,8 @@ impl Oracle {
         Ok(states)
     }
 
-    /// Adds the states in which a refused `XREADGROUP` had already blocked. As in Redis, that creates its consumer.
-    fn admit_blocked_attempt(&mut self, unit: &Unit, context: Context<'_>) {
+    /// Adds the states in which an `XREADGROUP` has blocked. As in Redis, that creates its consumer.
+    pub fn admit_blocked_attempt(&mut self, unit: &Unit, context: Context<'_>) {
         if unit.form != Form::Blocking || unit.commands[0][0] != "XREADGROUP" {
             return;
         }

@@ -83,6 +83,10 @@ impl Driver {
             if has_failed {
                 self.check_finished(&waiter)?;
             } else {
+                let permits = self.permits();
+                let context = self.context(waiter.client, waiter.unit, &waiter.outcome, arrival, &permits);
+                self.oracle.admit_blocked_attempt(waiter.unit, context);
+
                 blocked.push(waiter);
                 self.serve_ready(&mut blocked, arrival, &[])?;
             }
