@@ -152,6 +152,7 @@ fn meta_commands_return_requested_flags() {
             ("ma n N0 J13 v|", "VA 2|13|"),
             ("ma n v|", "VA 2|14|"),
             ("ma n D5 MD v t|", "VA 1 t-1|9|"),
+            ("ma n C0 v|", "VA 2|10|"),
             ("ma n Mx|", "CLIENT_ERROR invalid mode for ma M token|"),
         ],
     );
