@@ -11,6 +11,7 @@ use crate::route;
 use dcache_commands::{Command, Gather, InternalFlags, Routing, key_indexes, keys_of};
 use dcache_protocol::SLOTS;
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::ONE_SERVER;
 use dcache_protocol::namespace::{DATABASES, Relocated};
 use dcache_protocol::resp::parse::Args;
 use dcache_state::locks::{Claim, Denial, Grant, Holder, KeyGuard, Lock, OnConflict};
@@ -35,6 +36,12 @@ pub(crate) fn is_refusal(error: &WireError) -> bool {
             | WireError::PinsChanging
             | WireError::LogUnavailable { .. }
     )
+}
+
+/// Returns whether commands that list keys wait for locks. A script on a 0.3.0 node sends them outside its round, so
+/// they would wait for that script.
+pub(crate) fn isolates_listings(view: &View) -> bool {
+    view.metadata.level >= ONE_SERVER
 }
 
 /// Fails if the command may write a key that a change of the pins is about to relocate.
@@ -90,6 +97,7 @@ impl Node {
     ) -> impl Iterator<Item = Lock> + 'a {
         let slots = match route::implied_slot(command, database) {
             Some(slot) => slot.number()..slot.number() + 1,
+            None if command.lists_keys() && !isolates_listings(view) => 0..0,
             None if command.uses_all_slots() => 0..SLOTS,
             None => 0..0,
         };
@@ -143,7 +151,7 @@ impl Node {
     ) -> Admission<'_> {
         let is_atomic = match command.routing {
             Routing::Everywhere(Gather::Cursor) if route::implied_slot(command, database).is_none() => {
-                return self.admit_scan(thread, args);
+                return self.admit_scan(view, thread, args);
             }
             Routing::Split(_) if command.is_read() => self.strong_slot(view, command, args, database).is_some(),
             gateway => matches!(gateway, Routing::Split(_) | Routing::SameSlot | Routing::Sequential),
@@ -166,8 +174,8 @@ impl Node {
     }
 
     /// Admits a `SCAN` to the slot of its cursor. It checks the later ones itself.
-    fn admit_scan(&self, thread: usize, args: Args<'_>) -> Admission<'_> {
-        let slot = route::scanned_slot(args);
+    fn admit_scan(&self, view: &View, thread: usize, args: Args<'_>) -> Admission<'_> {
+        let slot = route::scanned_slot(args).filter(|_| isolates_listings(view));
         let lock = slot.map(|slot| Lock { is_shared: true, ..Lock::on_slot(slot.number()) });
 
         match self.locks.enter(thread, None, lock.into_iter()) {

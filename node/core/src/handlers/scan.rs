@@ -4,6 +4,7 @@
 //! of another node. On the cluster port and in a pinned database, a call skips the slots of other nodes instead.
 
 use super::CommandContext;
+use crate::isolation::isolates_listings;
 use crate::node::Node;
 use dcache_keyspace::key::parse_cursor;
 use dcache_keyspace::scan::{self as keyspace_scan, Cursor};
@@ -25,7 +26,7 @@ pub(super) fn scan(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
     // The call was admitted to its first slot. It stops before changes that may be undone, and the next call waits there.
     let locks = &context.node.locks;
-    let lone_thread = context.lone_thread.filter(|_| !is_pinned);
+    let lone_thread = context.lone_thread.filter(|_| !is_pinned && isolates_listings(view));
     let announced = lone_thread.and_then(|thread| locks.enter(thread, None, std::iter::empty()));
     let limit = announced.as_ref().and_then(|_| locks.first_tentative(cursor.slot + 1)).unwrap_or(SLOTS);
 

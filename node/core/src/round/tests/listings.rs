@@ -3,8 +3,10 @@
 use super::{keys, pipeline, round_trips};
 use crate::tests::fixture::{self, Cluster, id};
 use dcache_protocol::Consistency;
+use dcache_protocol::level::ONE_SERVER;
 use dcache_protocol::namespace::DEFAULT;
 use dcache_state::clients::listener_kind::ListenerKind::{self, Gateway};
+use dcache_state::locks::{Grant, Holder, Lock, OnConflict};
 use dcache_state::sub_request::ForwardError;
 use std::time::Duration;
 
@@ -59,6 +61,29 @@ fn scan_returns_a_key_whose_deletion_is_undone() {
     let cursor = first.split('|').nth(2).expect("a cursor");
     assert!(cursor != "0" && first.ends_with("|*0|"), "{first}");
     assert_eq!(reader.request(&format!("SCAN {cursor}")), format!("*2|$1|0|*1|${}|{a}|", a.len()));
+}
+
+#[test]
+fn listings_pass_locks_during_an_upgrade() {
+    let mut metadata = fixture::metadata(3);
+    metadata.level = ONE_SERVER - 1;
+    let cluster = Cluster::new(3);
+    cluster.publish(&metadata);
+    cluster.lease();
+
+    let [_, key, _] = keys();
+    let mut client = cluster.client(0, Gateway);
+    client.call(&["SET", &key, "v"]);
+
+    let mut script = cluster.nodes[1].locks.claim(0, Holder::Round);
+    let slot = dcache_protocol::slot_of(key.as_bytes()).number();
+    assert_eq!(script.acquire(&[Lock::on_slot(slot)], OnConflict::Fail), Grant::Granted);
+
+    let listed = format!("${}|{key}|", key.len());
+    assert_eq!(client.request("SCAN 0"), format!("*2|$1|0|*1|{listed}"));
+    assert_eq!(client.request("KEYS *"), format!("*1|{listed}"));
+    assert_eq!(client.request("RANDOMKEY"), listed);
+    assert_eq!(client.request("DBSIZE"), ":1|");
 }
 
 #[test]
