@@ -177,7 +177,9 @@ impl Node {
             return false;
         }
 
-        let (Some(source), Some(target)) = (args.get(1), args.get(2)) else { return false };
+        let Some(source) = args.get(1) else { return false };
+        let Some(target) = args.get(2) else { return false };
+
         let partition_of = |key| view.partition_of(view.slot_in(database, key));
         let is_large = |key| self.size_of(view, (database, key)).is_some_and(|it| it.bytes > self.part_bytes() as u64);
 

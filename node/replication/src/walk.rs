@@ -68,7 +68,8 @@ pub(super) fn in_parts_of(
         let tags = entry.tags.without_item();
         emit(entry.is_dead, (tags, effect));
 
-        if let (Some(item), ValueRef::String(value)) = (entry.tags.item(), entry.value)
+        if let Some(item) = entry.tags.item()
+            && let ValueRef::String(value) = entry.value
             && effect.ends_value()
         {
             let value = &Note::new(item, value).encode();

@@ -310,7 +310,7 @@ impl<'a> Item<'a> {
                     self.context.expiry_of_write(self.namespace, self.moment(options.ttl.unwrap_or(seconds)));
                 (options.initial.to_string(), options.flags, expires_at_ms)
             }
-            // As in memcached, `C0` sets no condition for this command.
+            // memcached treats `C0` as no condition for this command.
             (Some(found), _) if options.wanted_id.is_some_and(|wanted| wanted != 0 && found.is_outdated(wanted)) => {
                 drop(guard);
                 self.show_without_entry(&options, "EX");

@@ -193,7 +193,7 @@ fn thin_set_holds_each_written_slot() {
 }
 
 #[test]
-fn thin_holder_is_a_stranger_in_other_slots() {
+fn thin_claim_respects_locks_in_other_slots() {
     let locks = locks();
     let _holder = queued(&locks, Holder::Round, &[write(3, 1)]);
     let admitted = || [write(3, 1), write(3, 2)].map(|lock| admits(&locks, lock));
