@@ -381,6 +381,20 @@ impl Budget {
         if keeps_all { ReclaimUrgency::DeadSpace } else { what }
     }
 
+    /// Returns the urgency `what`, or `DeadSpace` if protected entries leave no room for a write of `bytes`. Eviction is
+    /// then of no use, unless compaction shrinks them first.
+    fn useful_urgency(&self, writer: NamespaceId, bytes: u64, what: ReclaimUrgency) -> ReclaimUrgency {
+        // The protected bytes leave out the unused ends of their segments.
+        let wanted = bytes.saturating_add((bytes / 2).min(self.stripes as u64 * 4 * PAGE as u64));
+        let exceeds = |protected: u64, max: u64| protected > 0 && protected.saturating_add(wanted) > max;
+
+        let all_protected = self.ids().map(|id| self.of(id).protected.load(Relaxed)).sum();
+        let exceeds_max = exceeds(self.unevictable(writer), soft(self.of(writer).max()));
+        let exceeds_limit = exceeds(all_protected, self.arena.limit_bytes());
+
+        if (exceeds_max || exceeds_limit) && !overdraft::is_allowed() { ReclaimUrgency::DeadSpace } else { what }
+    }
+
     /// Returns whether `stripe` holds at least its fair share of the namespace's evictable memory, to within one segment.
     fn has_its_share(&self, namespace: NamespaceId, stripe: usize) -> bool {
         let account = self.of(namespace);
@@ -556,7 +570,8 @@ impl Engine {
         };
 
         let what = if step < PATIENT_STEPS { ReclaimUrgency::Now } else { ReclaimUrgency::Forced };
-        let urgency = self.budget.allowed_urgency(victim, namespace, what);
+        let urgency =
+            self.budget.allowed_urgency(victim, namespace, self.budget.useful_urgency(namespace, bytes, what));
         let mut reclaimed = self.stripes[from].lock().reclaim(victim, now_ms, STEP_ENTRIES, urgency);
         if reclaimed.is_stuck {
             reclaimed = self.reclaim_anywhere(victim, now_ms, urgency);
@@ -597,7 +612,7 @@ impl Engine {
         let is_own = budget.must_give_itself(writer, bytes);
         let victim = if is_own { Some(writer) } else { budget.largest(writer, search.victims_below) };
         let Some(victim) = victim else { return false };
-        let urgency = budget.allowed_urgency(victim, writer, ReclaimUrgency::Now);
+        let urgency = budget.allowed_urgency(victim, writer, budget.useful_urgency(writer, bytes, ReclaimUrgency::Now));
 
         let is_first = budget.has_its_share(victim, stripe);
         if is_first && !locked.reclaim(victim, now_ms, STEP_ENTRIES, urgency).is_stuck {

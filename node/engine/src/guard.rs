@@ -14,7 +14,7 @@ mod stale;
 mod tagged;
 mod undo;
 
-pub use collections::Unedited;
+pub use collections::{ELEMENT_OVERHEAD, Unedited};
 pub use fills::Fill;
 pub use late_fills::AnsweredMiss;
 pub use parts::{EntrySize, StringRange, ValuePart, is_taking_part};

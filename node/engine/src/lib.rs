@@ -48,7 +48,7 @@
 //!
 //! | state | synchronization |
 //! |---|---|
-//! | a `stripe` | its lock; a thread holds one stripe lock at a time, except through `try_lock` |
+//! | a `stripe` | its lock; a thread holds one stripe lock at a time, except through `try_lock`, or if it takes all of them in order |
 //! | budgets, prefetch hints | atomics |
 //! | a namespace's policy state, shared by all stripes | a leaf lock, taken after a stripe lock |
 //! | the arena's free ranges | a leaf lock, taken after a stripe lock |
@@ -85,8 +85,8 @@ pub use budget::Writer;
 pub use class::Class;
 pub use compression::CompressionEstimate;
 pub use guard::{
-    AnsweredMiss, EntryRef, EntrySize, EntryUse, Fill, Freshness, Guard, Leased, Spliced, StringRange, Unedited,
-    ValuePart, is_taking_part, saves_undo, set_saves_undo,
+    AnsweredMiss, ELEMENT_OVERHEAD, EntryRef, EntrySize, EntryUse, Fill, Freshness, Guard, Leased, Spliced,
+    StringRange, Unedited, ValuePart, is_taking_part, saves_undo, set_saves_undo,
 };
 pub use inspect::{EntrySummary, Largest};
 pub use invalidations::{
@@ -721,6 +721,12 @@ impl Engine {
     /// Returns the number of entries in a database, including expired ones that have not been removed yet.
     pub fn count(&self, database: u16) -> u64 {
         self.stripes.iter().map(|stripe| stripe.lock().items(database).0).sum()
+    }
+
+    /// Like [`Engine::count`], for one instant. Stops all writes meanwhile.
+    pub fn count_at_once(&self, database: u16) -> u64 {
+        let stripes: Vec<_> = self.stripes.iter().map(|stripe| stripe.lock()).collect();
+        stripes.iter().map(|stripe| stripe.items(database).0).sum()
     }
 
     /// Returns the number of entries in a database that have an expiry.

@@ -14,7 +14,8 @@ use crate::number::{Extended, TEXT_BYTES_MAX, parse_integer};
 use crate::tag::NewTags;
 use dcache_engine::Position;
 use dcache_engine::{
-    Edit, Guard, HashRef, Kind, ListRef, NamespaceId, ScannedElement, SetRef, SortedSetRef, Unedited, Value, ValueRef,
+    ELEMENT_OVERHEAD, Edit, Guard, HashRef, Kind, ListRef, NamespaceId, ScannedElement, SetRef, SortedSetRef, Unedited,
+    Value, ValueRef,
 };
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
@@ -27,8 +28,8 @@ const COUNT_MAX: usize = 10_000;
 /// Extra bytes reserved for each edit, because a small collection may be reallocated as a whole.
 const BLOCK_HEADROOM: usize = 1024;
 
-/// Bytes reserved per element in addition to its contents.
-const ELEMENT_OVERHEAD: usize = 64;
+/// Size from which an edit reserves all of its memory at once, so that it evicts nothing unless it fits. That costs a lookup.
+const LARGE_EDIT_BYTES: usize = 16 << 10;
 
 /// The keyspace events of an edit, in order. Empty if the edit changed nothing.
 pub(super) type EventNames = &'static [&'static str];
@@ -182,7 +183,11 @@ impl<'a> Context<'a> {
     /// Reserves memory for an edit that adds `reserve` bytes, and locks the slot of `key`.
     #[inline]
     pub fn lock_for(&self, key: &[u8], namespace: NamespaceId, reserve: usize) -> Result<Guard<'a>, WireError> {
-        self.reserve_and_lock(key, namespace, reserve + BLOCK_HEADROOM)
+        let bytes = match reserve {
+            ..LARGE_EDIT_BYTES => reserve,
+            _ => self.lock(key).bytes_for_edit(self.database, key, reserve),
+        };
+        self.reserve_and_lock(key, namespace, bytes + BLOCK_HEADROOM)
     }
 
     /// Applies a `change` that only removes elements, so no memory is reserved.

@@ -14,6 +14,9 @@ use crate::{Class, NamespaceId, OutOfMemory, Refused};
 /// one directory chunk.
 const HEAP_SLACK: u64 = 24 << 10;
 
+/// Bytes that an edit reserves for each element that it adds, in addition to its contents.
+pub const ELEMENT_OVERHEAD: usize = 64;
+
 /// The reason why a collection was not edited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unedited {
@@ -23,6 +26,11 @@ pub enum Unedited {
     /// The write was rejected.
     #[error(transparent)]
     Refused(#[from] Refused),
+}
+
+/// Returns the heap bytes that adding `reserve` bytes to a large collection may take. Additions also split buckets.
+fn heap_needed(reserve: usize) -> u64 {
+    2 * reserve as u64 + HEAP_SLACK
 }
 
 impl Guard<'_> {
@@ -99,10 +107,7 @@ impl Guard<'_> {
         reserve: Option<u64>,
         now_ms: u64,
     ) -> Result<(), (Refused, Box<Large>)> {
-        // Release the reserved pages so that they can be charged as heap memory instead.
-        if let Some(prepared) = self.prepared.take() {
-            self.stripe.release_prepared(prepared);
-        }
+        self.release_prepared();
         if let Some(bytes) = reserve
             && let Err(why) = self.reserve_heap(namespace, bytes, now_ms)
         {
@@ -157,8 +162,28 @@ impl Guard<'_> {
         Err((why.into(), large))
     }
 
+    /// Releases the reserved pages, so that they can be charged as heap memory instead.
+    fn release_prepared(&mut self) {
+        if let Some(prepared) = self.prepared.take() {
+            self.stripe.release_prepared(prepared);
+        }
+    }
+
+    /// Returns the bytes to reserve before an edit of a key that adds `reserve` bytes. If these fit, the edit does too.
+    pub fn bytes_for_edit(&mut self, database: u16, key: &[u8], reserve: usize) -> usize {
+        let found = self.stripe.find(self.slot, self.hash(database, key), database, key);
+        let is_large = found.is_some_and(|found| self.stripe.handle_at(&found).is_some());
+
+        if is_large { heap_needed(reserve) as usize } else { reserve }
+    }
+
     /// Reserves `bytes` of heap memory, evicting if necessary.
     fn reserve_heap(&mut self, namespace: NamespaceId, bytes: u64, now_ms: u64) -> Result<(), OutOfMemory> {
+        if self.stripe.reserve_heap(namespace, bytes, Need::Write) {
+            return Ok(());
+        }
+
+        self.release_prepared();
         if self.stripe.reserve_heap(namespace, bytes, Need::Write) {
             return Ok(());
         }
@@ -171,14 +196,16 @@ impl Guard<'_> {
                 return Ok(());
             }
         }
+
+        self.engine.count_refused(namespace);
         Err(OutOfMemory)
     }
 
     /// Applies `change` to the collection at a key and stores the result. Deletes the key if the result is empty.
     ///
     /// If the key does not exist, `change` starts from an empty collection of `kind`, which expires at
-    /// `if_new_expires_at_ms`. `reserve` is an upper bound on the bytes added, including 64 per element. Nothing is
-    /// changed if that space cannot be reserved.
+    /// `if_new_expires_at_ms`. `reserve` is an upper bound on the bytes added, including [`ELEMENT_OVERHEAD`].
+    /// Nothing is changed if that space cannot be reserved.
     #[allow(clippy::too_many_arguments)]
     #[inline]
     pub fn edit<R>(
@@ -199,9 +226,8 @@ impl Guard<'_> {
             }
             handle = self.stripe.handle_at(of);
             if handle.is_some() && reserve > 0 {
-                // Reserve double, because additions also split buckets, plus the slack for one more split.
                 let of_entry = self.stripe.namespace_of(of.word);
-                self.reserve_heap(of_entry, 2 * reserve as u64 + HEAP_SLACK, now_ms).map_err(Refused::from)?;
+                self.reserve_heap(of_entry, heap_needed(reserve), now_ms).map_err(Refused::from)?;
                 found = self.stripe.find(self.slot, hash, database, key);
                 handle = found.as_ref().and_then(|found| self.stripe.handle_at(found));
             }
@@ -349,7 +375,11 @@ impl Guard<'_> {
 
     /// Replays operations that the primary applied to a collection. Does nothing if the key does not hold a collection.
     pub fn repeat(&mut self, database: u16, key: &[u8], ops: &[u8], now_ms: u64) -> Result<(), Refused> {
-        self.apply_ops((database, key), ops, ops.len() * 2, now_ms)
+        // A replica reserves what its primary did. With more, it would lose keys that fit there.
+        let added = crate::ops_in(ops).filter_map(|op| op.added_bytes());
+        let reserve = added.map(|bytes| bytes + ELEMENT_OVERHEAD).sum();
+
+        self.apply_ops((database, key), ops, reserve, now_ms)
     }
 
     /// Like [`Guard::repeat`], for operations that undo an edit. Reserves no memory, so that it works on a full node.

@@ -28,6 +28,22 @@ pub fn is_taking_part() -> bool {
     IS_TAKING_PART.get()
 }
 
+/// The scope in which [`is_taking_part`] is true.
+struct TakingPart;
+
+impl TakingPart {
+    fn begin() -> TakingPart {
+        IS_TAKING_PART.set(true);
+        TakingPart
+    }
+}
+
+impl Drop for TakingPart {
+    fn drop(&mut self) {
+        IS_TAKING_PART.set(false);
+    }
+}
+
 /// One part of a value.
 #[derive(Debug)]
 pub struct ValuePart {
@@ -141,10 +157,9 @@ impl Guard<'_> {
         let (_, Some(found)) = self.living(database, key, now_ms) else { return Ok(None) };
         let mut part = self.readable(found).value().part(cursor, bytes);
 
-        IS_TAKING_PART.set(true);
-        let removed = self.remove_part((database, key), found, cursor, &part, now_ms);
-        IS_TAKING_PART.set(false);
-        removed?;
+        let taking = TakingPart::begin();
+        self.remove_part((database, key), found, cursor, &part, now_ms)?;
+        drop(taking);
 
         // A hash table may end with empty buckets.
         if self.stripe.find(self.slot, self.hash(database, key), database, key).is_none() {

@@ -165,6 +165,19 @@ pub enum Op<'a> {
 }
 
 impl<'a> Op<'a> {
+    /// Returns the size of the element that the operation may add, or `None` if it adds none.
+    pub(crate) fn added_bytes(&self) -> Option<usize> {
+        match self {
+            Op::Put { field, value, .. } => Some(field.len() + value.len()),
+            Op::Add { member } | Op::Score { member, .. } => Some(member.len()),
+            Op::At { item, .. } => Some(item.len()),
+            Op::Entry { fields, .. } => Some(fields.len()),
+            Op::Group { name, .. } | Op::Consumer { name, .. } | Op::Pending { consumer: name, .. } => Some(name.len()),
+            Op::Drop { .. } | Op::From { .. } | Op::Until { .. } | Op::Gone { .. } | Op::Before { .. } => None,
+            Op::State { .. } | Op::Ungroup { .. } | Op::Leave { .. } | Op::Acked { .. } => None,
+        }
+    }
+
     /// Appends the encoded operation to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {

@@ -401,3 +401,20 @@ fn write_above_namespace_maximum_spares_other_namespaces() {
         assert_eq!(others.count(), 4000, "{policy:?}");
     }
 }
+
+#[test]
+fn replayed_edit_fits_wherever_the_original_did() {
+    let member = vec![b'x'; 30_000];
+    let limited =
+        NamespaceConfig { memory_max_bytes: Some(128 << 10), policy: Policy::None, ..NamespaceConfig::default() };
+
+    for op in [Op::Add { member: &member }, Op::Drop { key: &member }] {
+        let engine = engine(64 << 20, Policy::None);
+        add(&engine, b"set", [vec![b'y'; 20_000]].into_iter(), 0).unwrap();
+        engine.configure(&[Some(limited)]);
+
+        let mut ops = Vec::new();
+        op.encode(&mut ops);
+        assert!(engine.lock(slot_of(b"set")).repeat(0, b"set", &ops, 0).is_ok());
+    }
+}

@@ -156,3 +156,17 @@ fn new_namespace_keeps_protected_keys_above_its_maximum() {
         assert_eq!(engine.stats()[1].items, u64::from(count));
     }
 }
+
+#[test]
+fn write_that_cannot_fit_evicts_nothing() {
+    for memory_max_bytes in [None, Some(7 << 20)] {
+        let engine = engine(Policy::Fifo, true);
+        let config = NamespaceConfig { policy: Policy::Fifo, scope: Scope::Expiring, ..NamespaceConfig::default() };
+        engine.configure(&[Some(NamespaceConfig { memory_max_bytes, ..config })]);
+        (0..3500).for_each(|key| set(&engine, key, None).unwrap());
+        (3500..4000).for_each(|key| set(&engine, key, LATER).unwrap());
+
+        assert!(engine.reserve_and_lock(0, NAMESPACE, 5 << 20, 0).is_err());
+        assert_eq!(held(&engine, 0..4000), 4000);
+    }
+}
