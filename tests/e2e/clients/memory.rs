@@ -155,6 +155,23 @@ fn surviving_collections_do_not_pin_freed_memory() {
 }
 
 #[test]
+fn flushed_collections_leave_room_for_new_ones() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &["--memory", "24MiB"]);
+    let mut client = RespClient::connect(&node.gateway);
+
+    let element = "x".repeat(1000);
+    for round in 0..3 {
+        for list in 0..24 {
+            let key = format!("list{list}");
+            let push: Vec<&str> = ["RPUSH", &key].into_iter().chain([element.as_str(); 600]).collect();
+            assert_eq!(client.request(&push), ":600\r\n", "{key} in round {round}");
+        }
+        assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
+    }
+}
+
+#[test]
 fn transparent_huge_pages_are_disabled() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);

@@ -106,6 +106,8 @@ struct Deduction {
     unmapped_at: Option<Instant>,
     stalled_sample_at: Option<Instant>,
     next_trim_at: Option<Instant>,
+    /// The engine's largest size since the heap was last trimmed for having shrunk.
+    engine_peak: u64,
 }
 
 impl Monitor {
@@ -132,6 +134,7 @@ impl Monitor {
                 POLL_INTERVAL
             });
 
+            self.release_deleted(core);
             let resident @ (taken, _) = (self.resident_bytes)(core);
             let (engine, limit) = core.memory();
             let mut deduction = self.deduction.lock();
@@ -161,6 +164,7 @@ impl Monitor {
 
         let (engine, limit) = core.memory();
         if engine + BURST_BYTES_MAX + self.deduction.lock().bytes > limit {
+            self.release_deleted(core);
             let resident = match are_clients_greedy(core, buffers) {
                 true => self.resident_after_trim(core, buffers),
                 false => (self.resident_bytes)(core),
@@ -220,6 +224,21 @@ impl Monitor {
         core.engine().set_outside_bytes(deduction.bytes);
 
         fits
+    }
+
+    /// Trims the heap if the engine has shrunk by much. The blocks of deleted collections would otherwise count as
+    /// overhead, and take the place of new entries.
+    fn release_deleted(&self, core: &Node) {
+        let (engine, limit) = core.memory();
+        let mut deduction = self.deduction.lock();
+        deduction.engine_peak = deduction.engine_peak.max(engine);
+        if deduction.engine_peak - engine <= limit / ALLOWED_PART {
+            return;
+        }
+
+        deduction.engine_peak = engine;
+        drop(deduction);
+        os::trim_heap();
     }
 
     /// Returns the resident memory. Close to the documented bound, first releases the heap that clients have freed: each
