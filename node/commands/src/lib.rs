@@ -496,23 +496,28 @@ impl Command {
         removes || self.is_absolute(args)
     }
 
-    /// Returns `true` if running the request twice leaves the same data as running it once.
+    /// Returns `true` if the request reads no value, and writes only what its arguments say. Repeating a sequence of such
+    /// requests completes it, whichever of its writes a failure has left.
     #[inline]
-    pub fn is_idempotent(&self, args: Args<'_>) -> bool {
-        if !self.is_write() {
-            return true;
-        }
-
+    pub fn is_blind(&self, args: Args<'_>) -> bool {
         match self.name {
-            "set" | "setnx" | "msetnx" | "getset" | "getdel" | "getex" | "persist" | "restore" => true,
-            "copy" | "move" | "flushdb" | "flushall" => true,
-            "hset" | "hmset" | "hsetnx" | "hdel" | "sadd" | "srem" | "smove" | "pfadd" | "xdel" | "xack" => true,
-            "zrem" | "zremrangebyscore" | "zremrangebylex" => true,
-            "zadd" => !args.iter().skip(2).take(4).any(|option| option.eq_ignore_ascii_case(b"incr")),
+            _ if !self.is_write() => self.keys.is_empty(),
+            "flushdb" | "flushall" | "hset" | "hmset" | "hdel" | "sadd" | "srem" | "zrem" | "xdel" => true,
+            "expire" | "pexpire" | "expireat" | "pexpireat" => args.len() == 3,
+            // Every option starts with a letter.
+            "zadd" => args.get(2).and_then(<[u8]>::first).is_some_and(|byte| !byte.is_ascii_alphabetic()),
+            _ => self.replaces_values(args),
+        }
+    }
+
+    /// Returns `true` if the request replaces one key with a value that it computes from others.
+    pub fn stores_result(&self, args: Args<'_>) -> bool {
+        match self.name {
+            "copy" => true,
             "sunionstore" | "sinterstore" | "sdiffstore" | "zunionstore" | "zinterstore" | "zdiffstore" => {
                 !args.iter().skip(2).any(|input| Some(input) == args.get(1))
             }
-            _ => self.replaces_values(args),
+            _ => false,
         }
     }
 

@@ -26,6 +26,7 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{SLOTS, Slot, slot_in, slot_of};
 use dcache_state::clients::listener_kind::ListenerKind;
 use dcache_state::view::{Owner, View, ViewNode};
+use std::ops::Range;
 use std::time::Duration;
 
 /// The routing decision for a request: the node or nodes that run it.
@@ -214,6 +215,21 @@ pub(crate) fn reads_other_nodes(view: &View, command: &Command, args: Args<'_>, 
     command.internal_flags.has(InternalFlags::BY_PATTERN)
         && !view.owns_everything()
         && sort::reads_other_slots(args, |key| view.slot_in(database, key))
+}
+
+/// Returns the slots in which the patterns of a `SORT` read keys directly. Across nodes, it locks each key as it fetches it.
+#[inline]
+pub(crate) fn pattern_slots(view: &View, command: &Command, args: Args<'_>, database: u16) -> Range<u16> {
+    if !command.internal_flags.has(InternalFlags::BY_PATTERN) || sort::lookups(args).is_empty() {
+        return 0..0;
+    }
+
+    let own = view.slot_in(database, &args[1]).number();
+    match sort::reads_other_slots(args, |key| view.slot_in(database, key)) {
+        false => own..own + 1,
+        true if view.owns_everything() => 0..SLOTS,
+        true => 0..0,
+    }
 }
 
 /// Returns the route to the node that owns the most keys. On a tie the earlier key wins, so that all gateways agree and

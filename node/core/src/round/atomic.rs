@@ -51,9 +51,16 @@ pub(crate) struct AtomicRequest {
 #[expect(clippy::large_enum_variant, reason = "the task is boxed, and is usually in a round")]
 enum Stage {
     Waiting,
-    /// A read without locks, which began at this time.
-    Unlocked(Plan, Duration),
+    Unlocked(UnlockedRead),
     Round(Attempt),
+}
+
+/// A read without locks.
+struct UnlockedRead {
+    plan: Plan,
+    began: Duration,
+    /// The entry time that all nodes see. An eventual read leaves each its own, and so meets no conflict by expiry.
+    at_ms: Option<u64>,
 }
 
 impl AtomicRequest {
@@ -88,6 +95,7 @@ impl AtomicRequest {
             let (watched, queued) = is_transaction.then(|| transaction::parts_of(database, args)).unzip();
 
             for (database, key, fingerprint) in watched.into_iter().flatten() {
+                is_idempotent = false;
                 profile.watch(node, view, database, key);
                 plan.work_for(view, view.slot_in(database, key))?.add_watched(database, key, fingerprint);
             }
@@ -98,7 +106,7 @@ impl AtomicRequest {
                     return Err(WireError::NotServing);
                 }
 
-                is_idempotent = is_idempotent && command.is_idempotent(args);
+                is_idempotent = is_idempotent && command.is_blind(args);
                 profile.add(node, view, command, args, database, bytes.len());
                 plan.add(view, database, command, args, bytes)
             };
@@ -153,7 +161,8 @@ impl AtomicRequest {
         } else if lacks_buffer_space(cx) {
             return Ok(Stage::Waiting);
         } else if self.may_read_unlocked && !self.is_transaction && needs_no_locks(cx, &profile) {
-            return Ok(Stage::Unlocked(plan, cx.now));
+            let at_ms = (profile.strong.is_some() || profile.covers_nodes).then(|| cx.node.time.entry_ms(cx.now));
+            return Ok(Stage::Unlocked(UnlockedRead { plan, began: cx.now, at_ms }));
         }
 
         if !self.retries.may_start(cx, plan.parts.iter().map(|part| part.node))? {
@@ -185,9 +194,9 @@ impl AtomicRequest {
 
             let (result, plan) = match &mut self.stage {
                 Stage::Waiting => return Ok(None),
-                Stage::Unlocked(plan, began) => {
-                    let header = self.job.request().header(cx.view, plan.covers_nodes());
-                    (poll_unlocked(cx, header, plan, *began), &*plan)
+                Stage::Unlocked(read) => {
+                    let header = self.job.request().header(cx.view, read.plan.covers_nodes());
+                    (poll_unlocked(cx, header, read), &read.plan)
                 }
                 Stage::Round(attempt) => (poll_round(cx, attempt, self.is_transaction), &attempt.plan),
             };
@@ -299,14 +308,13 @@ fn poll_round(
     }))
 }
 
-/// Like [`poll_round`], for a read without locks that was sent at `began`.
+/// Like [`poll_round`], for a read without locks.
 fn poll_unlocked(
     cx: &RoundContext<'_>,
     header: DataHeader,
-    plan: &mut Plan,
-    began: Duration,
+    &mut UnlockedRead { ref mut plan, began, at_ms }: &mut UnlockedRead,
 ) -> Option<Result<ReplyBuffer, AbortCause>> {
-    if !poll_batches(cx, header, &mut plan.parts) {
+    if !poll_batches(cx, header, at_ms, &mut plan.parts) {
         return None;
     }
 

@@ -14,6 +14,7 @@ use dcache_protocol::resp::parse::{Args, ArgsLocation, Limits, Parser, Progress}
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::{PartitionId, Slot};
 use dcache_replication::commit::Cut;
+use dcache_replication::commit::clock::FrozenClock;
 use dcache_replication::commit::message::{Status, calls_in, is_compound};
 use dcache_replication::reply_buffer::ReplyBuffer;
 use dcache_state::locks::Lock;
@@ -377,6 +378,7 @@ pub(super) fn run_batch(
     cx: &RoundContext<'_>,
     header: DataHeader,
     encoded: &[u8],
+    at_ms: Option<u64>,
     out: &mut ReplyBuffer,
 ) -> (Status, u64) {
     let calls = Calls::parse(cx, encoded).filter(|calls| !calls.has_scripts);
@@ -385,7 +387,8 @@ pub(super) fn run_batch(
 
     let node = cx.node;
     let limit = out.len() + REPLY_BYTES_MAX;
-    let now_ms = cx.node.time.entry_ms(cx.now);
+    let own_ms = cx.node.time.entry_ms(cx.now);
+    let now_ms = at_ms.map_or(own_ms, |at_ms| FrozenClock { at_ms, age_ms: 0 }.local_ms(own_ms));
     let has_strong = node.replication().has_strong();
     let mut count = 0;
     let mut newest = None;
@@ -419,6 +422,9 @@ pub(super) fn run_batch(
         if only_slot.is_none() || has_strong {
             newest = newest.max(last_write(cx, &calls, call));
         }
+        if at_ms.is_some() && has_missed_entry(cx, &calls, call, now_ms) {
+            newest = Some(cx.now);
+        }
 
         count += 1;
         if out.len() >= limit {
@@ -429,6 +435,12 @@ pub(super) fn run_batch(
     calls.recycle();
     let age = newest.and_then(|stamp| u32::try_from(cx.since(stamp).as_micros()).ok());
     (Status::Ran(age.unwrap_or(u32::MAX)), count)
+}
+
+/// Returns whether an entry that a call could have seen at the instant `now_ms` may have been removed because it expired.
+fn has_missed_entry(cx: &RoundContext<'_>, calls: &Calls, call: &ParsedCall, now_ms: u64) -> bool {
+    let slots = route::slots_of(cx.view, call.command, calls.args(call), call.database);
+    cx.node.replication().expiries.earliest_instant(slots.into_iter()) > now_ms
 }
 
 /// Returns the time of the last write that a call may have seen, or now if such writes leave no stamp.

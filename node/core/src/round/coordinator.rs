@@ -107,18 +107,19 @@ impl Part {
     }
 }
 
-/// Runs each part as a batch, outside any round. Returns `true` once all have a result.
-pub(super) fn poll_batches(cx: &RoundContext<'_>, header: DataHeader, parts: &mut [Part]) -> bool {
+/// Runs each part as a batch, outside any round, and at the instant `at_ms` if that is set. Returns `true` once all have a
+/// result.
+pub(super) fn poll_batches(cx: &RoundContext<'_>, header: DataHeader, at_ms: Option<u64>, parts: &mut [Part]) -> bool {
     if parts.iter().all(|part| part.sent.is_none()) {
         cx.count_round_trip();
     }
     for part in parts.iter_mut().filter(|part| part.result.is_none()) {
         if part.node == cx.view.me {
             let mut replies = ReplyBuffer::from(Vec::with_capacity(1024));
-            let (status, _) = super::calls::run_batch(cx, header, &part.work.calls, &mut replies);
+            let (status, _) = super::calls::run_batch(cx, header, &part.work.calls, at_ms, &mut replies);
             part.result = Some(Ok(Response { status, replies: replies.bytes }));
         } else if part.sent.is_none() {
-            part.send(cx, cx.send_as(header, part.node, &Message::Batch(&part.work.calls), Duration::ZERO));
+            part.send(cx, cx.send_as(header, part.node, &Message::Batch(&part.work.calls, at_ms), Duration::ZERO));
         } else {
             part.collect(cx);
         }

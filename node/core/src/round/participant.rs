@@ -196,6 +196,11 @@ impl Participant {
         else {
             return;
         };
+
+        // A request with many slots has them in order.
+        if self.tenures.last().is_some_and(|(last, _)| *last == partition) {
+            return;
+        }
         if let Err(at) = self.tenures.binary_search_by_key(&partition, |(number, _)| *number) {
             self.tenures.insert(at, (partition, node.replication().tenure(partition)));
         }

@@ -142,7 +142,7 @@ struct Batches {
 impl Task for Batches {
     fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
         let began = *self.began.get_or_insert(cx.now);
-        let is_done = |run: &mut Run| poll_batches(cx, DataHeader::new(run.context), &mut run.parts);
+        let is_done = |run: &mut Run| poll_batches(cx, DataHeader::new(run.context), None, &mut run.parts);
         let Some(run) = self.run.take_if(is_done) else { return false };
 
         if run.needs.is_snapshot() && may_be_torn(cx, began, &run.parts) {

@@ -67,8 +67,8 @@ pub(crate) fn serve(
     let mut parked = None;
 
     let status = match Message::decode(bytes) {
-        Some(Message::Batch(calls)) => {
-            let (status, count) = run_batch(cx, header, calls, out);
+        Some(Message::Batch(calls, at_ms)) => {
+            let (status, count) = run_batch(cx, header, calls, at_ms, out);
             served.add(count);
             status
         }

@@ -71,7 +71,7 @@ pub(crate) struct Attempt {
     pub(super) timing: Timing,
     pub(super) history: History,
     pub(super) messages: Messages,
-    /// Whether repeating the calls so far would change nothing further.
+    /// Whether repeating the calls so far would complete them, whichever writes a failure has left.
     pub(super) is_idempotent: bool,
     pub(super) remote_calls: u64,
     /// The number of `SCAN` calls.
@@ -252,7 +252,7 @@ fn spans_partitions(cx: &RoundContext<'_>, slots: &[u16]) -> bool {
 
 /// Returns the anchor for a restarted job that takes slots on other nodes before it runs. Without one, the job would
 /// have to restart again at its first remote call.
-fn likely_anchor(cx: &RoundContext<'_>, slots: &BTreeSet<u16>) -> Option<Slot> {
+fn likely_anchor(cx: &RoundContext<'_>, slots: &[u16]) -> Option<Slot> {
     let view = cx.view;
     let is_local = slots.iter().all(|slot| is_mine(cx, *slot));
     if is_local || view.allows_minority_writes() {
@@ -402,13 +402,15 @@ impl Restart {
 
         let mut plan = Plan::default();
 
-        let mut slots: BTreeSet<u16> = history.slots.iter().chain(&job.slots).copied().collect();
+        let mut slots: Vec<u16> = history.slots.iter().chain(&job.slots).copied().collect();
         history.needs_all_slots |= history.is_exclusive || history.retries.conflicts >= CONFLICTS_MAX;
         if history.needs_all_slots {
             let is_served =
                 |slot: &u16| Slot::new(*slot).is_some_and(|slot| crate::route::to_owner(cx.view, slot).is_ok());
             slots.extend((0..SLOTS).filter(is_served));
         }
+        slots.sort();
+        slots.dedup();
 
         let is_local = job.request().is_one_slot;
         for slot in slots.iter().filter(|slot| !is_local || is_mine(cx, **slot)).filter_map(|slot| Slot::new(*slot)) {

@@ -17,7 +17,7 @@ use crate::round::retry::AbortCause;
 use crate::round::tasks::RoundContext;
 use crate::route::{self, Route};
 use crate::strategy::{is_strong, may_anchor};
-use crate::transaction::{with_args, with_call};
+use crate::transaction::{with_args, with_call, with_request};
 use dcache_commands::{Command, Gather, InternalFlags, Routing, keys_of, written_keys};
 use dcache_keyspace::KeyPlace;
 use dcache_keyspace::scan::COUNT_DEFAULT;
@@ -101,12 +101,13 @@ impl<'a> Execution<'a> {
         }
 
         let lists_all_slots = command.lists_keys() && route::implied_slot(command, database).is_none();
-        if lists_all_slots && !self.attempt.history.needs_all_slots && self.attempt.can_undo(self.job) {
+        let reads_all_slots = lists_all_slots || route::pattern_slots(self.view, command, args, database).len() > 1;
+        if reads_all_slots && !self.attempt.history.needs_all_slots && self.attempt.can_undo(self.job) {
             self.attempt.history.needs_all_slots = true;
             return self.fail(AbortCause::Conflict);
         }
 
-        self.attempt.is_idempotent = self.attempt.is_idempotent && command.is_idempotent(args);
+        self.attempt.is_idempotent = self.attempt.is_idempotent && self.is_idempotent(command, args);
         let route = match target.route {
             Route::Local if node.moves_large_value(self.view, command, args, database) && self.may_move_parts() => {
                 Route::Together
@@ -142,6 +143,15 @@ impl<'a> Execution<'a> {
                 Ok(())
             }
         }
+    }
+
+    /// Returns whether a call leaves it safe to repeat the job after a failure has kept some of its writes.
+    #[inline]
+    fn is_idempotent(&self, command: &'static Command, args: Args<'_>) -> bool {
+        // Another call could change the inputs.
+        let is_only_call = || with_request(&self.job.request().bytes, |own, _| own.id == command.id) == Some(true);
+
+        command.is_blind(args) || (command.stores_result(args) && is_only_call())
     }
 
     /// Returns a page of a `SCAN`. Each costs a round trip, so the default `COUNT` doubles with every call of a job.

@@ -185,8 +185,8 @@ pub struct Step<'a> {
 /// A request from a round's coordinator or participant to another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message<'a> {
-    /// Runs as many leading calls as possible, outside any round.
-    Batch(&'a [u8]),
+    /// Runs as many leading calls as possible, outside any round. They see the given entry time, if there is one.
+    Batch(&'a [u8], Option<u64>),
     /// One step of a round.
     Step(Step<'a>),
     /// Asks a decider to commit. Its deferred calls then see the given time.
@@ -214,7 +214,8 @@ impl<'a> Message<'a> {
     /// Returns the wire format.
     pub fn encode(&self) -> Vec<u8> {
         let (kind, id, anchor, number, work) = match self {
-            Message::Batch(calls) => return [&[0, 0], *calls].concat(),
+            Message::Batch(calls, None) => return [&[0, 0], *calls].concat(),
+            Message::Batch(calls, Some(at_ms)) => return [&[0, 8][..], &at_ms.to_le_bytes(), calls].concat(),
             Message::Step(step) => {
                 (1, step.id, step.deciders.anchor(), step.probe_timeout.as_millis() as u32, step.work)
             }
@@ -258,9 +259,11 @@ impl<'a> Message<'a> {
     /// Parses the wire format. Returns `None` if it is malformed.
     pub fn decode(bytes: &'a [u8]) -> Option<Message<'a>> {
         let (&[0, kind], mut rest) = bytes.split_first_chunk()? else { return None };
-        if kind == 0 {
-            return Some(Message::Batch(rest));
+        if matches!(kind, 0 | 8) {
+            let at_ms = (kind == 8).then(|| rest.try_get_u64_le()).transpose().ok()?;
+            return Some(Message::Batch(rest, at_ms));
         }
+
         let (id, anchor) = take_round(&mut rest)?;
         let number = rest.try_get_u32_le().ok()?;
         match kind {

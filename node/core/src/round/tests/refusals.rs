@@ -197,6 +197,12 @@ fn only_idempotent_requests_run_without_undo_data() {
         assert!(refusal.contains("too much data to be undone"), "{refusal}");
         assert_eq!(client.request(&format!("EXISTS {small}\r\nEXISTS {large}")), ":0|:1|");
 
+        // After a failure, the result of these could decide otherwise about the deletion.
+        for dependent in ["SETNX", "SISMEMBER"] {
+            let refusal = client.request(&request(dependent));
+            assert!(refusal.contains("too much data to be undone"), "{dependent}: {refusal}");
+        }
+
         assert!(client.request(&request("SADD")).ends_with(":1|"));
         assert_eq!(client.request(&format!("EXISTS {small}\r\nEXISTS {large}")), ":1|:0|");
     }
