@@ -5,6 +5,7 @@ mod bounds;
 mod compression;
 mod eviction;
 mod grace;
+mod instants;
 mod listeners;
 mod memory;
 mod pipelines;

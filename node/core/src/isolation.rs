@@ -2,8 +2,8 @@
 //!
 //! | request | admission |
 //! |---|---|
-//! | one key; `MGET`, `EXISTS` and `TOUCH` in eventual namespaces; a listing; a flush | announced; queued only after a conflict |
-//! | any other command with several keys; a transaction; a flush that the write log records | claims its keys |
+//! | one key; `MGET`, `EXISTS` and `TOUCH` in eventual namespaces; a listing or flush that no other worker can overlap | announced; queued only after a conflict |
+//! | any other request with several keys; a flush that the write log records | claims its keys |
 //! | the same, if a failover could split it ([`crate::strategy`]) | runs as a round |
 
 use crate::node::Node;
@@ -99,9 +99,10 @@ impl Node {
             Some(slot) => slot.number()..slot.number() + 1,
             None if command.lists_keys() && !isolates_listings(view) => 0..0,
             None if command.uses_all_slots() => 0..SLOTS,
-            None => 0..0,
+            None => route::pattern_slots(view, command, args, database),
         };
-        let slots = slots.map(|slot| Lock { is_shared: command.lists_keys(), ..Lock::on_slot(slot) });
+        let is_shared = command.lists_keys() || command.internal_flags.has(InternalFlags::BY_PATTERN);
+        let slots = slots.map(move |slot| Lock { is_shared, ..Lock::on_slot(slot) });
         let keys = keys_of(command, args).map(move |key| self.lock_on(view, database, key, command.is_read()));
         slots.chain(keys)
     }
@@ -130,7 +131,7 @@ impl Node {
         let all = || (0..SLOTS).map(Lock::on_slot);
 
         let key_guard = self.locks.enter(thread, None, all())?;
-        if !self.replication().write_log.is_recording() {
+        if !self.replication().write_log.is_recording() && !self.has_other_workers() {
             return Some(key_guard);
         }
         drop(key_guard);
@@ -153,10 +154,14 @@ impl Node {
             Routing::Everywhere(Gather::Cursor) if route::implied_slot(command, database).is_none() => {
                 return self.admit_scan(view, thread, args);
             }
-            Routing::Split(_) if command.is_read() => self.strong_slot(view, command, args, database).is_some(),
+            Routing::Split(_) if command.is_read() => self.is_strong_read(view, command, args, database),
             gateway => matches!(gateway, Routing::Split(_) | Routing::SameSlot | Routing::Sequential),
         };
-        let needs_claim = is_atomic && key_indexes(command, args).nth(1).is_some();
+        let needs_claim = match command.routing {
+            Routing::Everywhere(gather) => command.uses_all_slots() && self.may_be_overlapped(view, gather),
+            _ if !route::pattern_slots(view, command, args, database).is_empty() && self.has_other_workers() => true,
+            _ => is_atomic && key_indexes(command, args).nth(1).is_some(),
+        };
 
         // This is checked after the announcement, for which a log that starts to record waits.
         let is_recorded_flush =
@@ -171,6 +176,28 @@ impl Node {
         let mut locks = Vec::with_capacity(args.len());
         locks.extend(self.locks_of(view, command, args, database));
         self.admit_with(thread, &locks)
+    }
+
+    /// Returns whether a command that is only announced can run beside the writes of other workers.
+    fn has_other_workers(&self) -> bool {
+        self.config.workers > 1
+    }
+
+    /// Returns whether a read of several keys must keep single-key writes out.
+    fn is_strong_read(&self, view: &View, command: &'static Command, args: Args<'_>, database: u16) -> bool {
+        let is_strong = |key| self.replication().is_strong(view.namespace_of(database, key));
+
+        match self.has_other_workers() {
+            true => self.replication().has_strong() && keys_of(command, args).any(is_strong),
+            false => self.strong_slot(view, command, args, database).is_some(),
+        }
+    }
+
+    /// Returns whether another worker could write between the slots that a listing or a flush visits.
+    fn may_be_overlapped(&self, view: &View, gather: Gather) -> bool {
+        // `RANDOMKEY` needs only one key, and the engine counts all of its keys at one instant.
+        let is_instant = gather == Gather::Any || (gather == Gather::Sum && view.owns_everything());
+        self.has_other_workers() && !is_instant
     }
 
     /// Admits a `SCAN` to the slot of its cursor. It checks the later ones itself.
