@@ -67,6 +67,12 @@ impl Request<'_> {
                 _ => OrderedTarget::Several,
             };
         }
+
+        // This node coordinates such a command, even if another one owns every slot.
+        if command.uses_all_slots() && route::implied_slot(command, state.context.database).is_none() {
+            return OrderedTarget::Several;
+        }
+
         let slots = route::slots_of(self.view, command, self.args, state.context.database);
         let owner = |slot: &u16| Slot::new(*slot).map(|slot| self.view.owner(slot));
         match (&slots[..], slots.first().and_then(owner)) {
