@@ -56,7 +56,7 @@ use dcache_state::monitoring::stats::CommandOutcome;
 use dcache_state::view::{Owner, View};
 use parking_lot::Mutex;
 use peers::Registration;
-pub(crate) use peers::Requester;
+pub(crate) use peers::{EmptyAttempt, Requester};
 pub(crate) use serve::{Occasion, WaitedKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -13,7 +13,7 @@
 //! later waiters on any node cannot take that element. If the requester does not retry in time, it is notified again,
 //! and so is the next waiter. A client that waits for both local and remote keys is also a requester on its own node.
 
-use super::serve::{Occasion, WaitedKey};
+use super::serve::{Occasion, Service, WaitedKey};
 use super::{Arrival, KeyQueues, QueuePlace, WaiterRef, Waiters};
 use crate::node::Node;
 use dcache_keyspace::WaitsFor;
@@ -41,22 +41,36 @@ const FORGET_AFTER: Duration = Duration::from_secs(10);
 const WALK_KEYS: usize = 64;
 const WALK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Maximum number of waiters on one key that are notified of their turns at once.
+pub(super) const NOTIFIED_MAX: usize = 128;
+
 /// Maximum number of remote waiters (requesters) that can be registered on this node.
 const REQUESTERS_MAX: usize = 1 << 17;
 
 /// The registration of a gateway client that waits for keys on this node.
 pub(super) struct Registration {
     incarnation: Incarnation,
-    age: Arrival,
-    database: u16,
-    keys: BTreeSet<Box<[u8]>>,
+    pub age: Arrival,
+    pub database: u16,
+    pub keys: BTreeSet<Box<[u8]>>,
     /// The time at which the requester was notified of its turn, if it has not retried since.
-    notified_at: Option<Duration>,
+    pub notified_at: Option<Duration>,
     /// Whether the requester missed [`CLAIM_TIMEOUT`]. No element is reserved for it until it retries.
     is_late: bool,
-    /// Whether the requester retried ahead of older waiters. It is notified again once they have been served.
+    /// Whether the requester's last attempt was ahead of older waiters.
     is_early: bool,
+    /// Whether its next request can wait here for older waiters. If not, an early one is notified only once it is first.
+    pub may_be_parked: bool,
     seen_at: Duration,
+}
+
+/// The circumstances of an attempt that has found no data.
+#[derive(Clone, Copy)]
+pub(crate) struct EmptyAttempt {
+    /// Whether there may have been data that is reserved for older waiters.
+    pub is_early: bool,
+    /// Whether the request is a pop that needs no other node. Any other could be awaited by an older waiter elsewhere.
+    pub is_lone_pop: bool,
 }
 
 /// The identity of a waiter on a gateway: the gateway's node and process, and the waiter's token.
@@ -142,14 +156,14 @@ impl Waiters {
     }
 
     /// Registers a requester that found no data for each of its keys. A requester that is already registered keeps its
-    /// position. `is_early` is `true` if there may have been data that is reserved for older waiters.
+    /// position.
     pub fn register(
         &self,
         node: &Node,
         requester: Requester,
         database: u16,
         waits_for: &WaitsFor,
-        is_early: bool,
+        EmptyAttempt { is_early, is_lone_pop }: EmptyAttempt,
     ) -> Result<(), WireError> {
         let now = node.now();
         let now_ms = node.unix_ms();
@@ -168,9 +182,13 @@ impl Waiters {
             notified_at: None,
             is_late: false,
             is_early,
+            may_be_parked: false,
             seen_at: now,
         });
-        registration.notified_at = None;
+
+        // If it was notified and is still early, the older waiters are slow.
+        let was_notified = registration.notified_at.take().is_some();
+        registration.may_be_parked = is_lone_pop && !(was_notified && is_early);
         registration.seen_at = now;
         registration.is_late = false;
         registration.is_early = is_early;
@@ -204,12 +222,14 @@ impl Waiters {
     }
 
     /// Updates a requester's notification state. Returns whether to notify it now, and whether an element is reserved
-    /// for it. `is_behind` is `true` if older waiters are ahead of it.
-    fn record_notification(&self, node: NodeId, token: u64, is_behind: bool, now: Duration) -> (bool, bool) {
+    /// for it. `ahead` older waiters have yet to take their elements.
+    fn record_notification(&self, node: NodeId, token: u64, ahead: usize, now: Duration) -> (bool, bool) {
         let mut queues = self.queues.lock();
         let Some(registration) = queues.requesters.get_mut(&(node, token)) else { return (false, false) };
+        let ahead_max = if registration.is_early && !registration.may_be_parked { 1 } else { NOTIFIED_MAX };
+
         match registration.notified_at.map(|at| now.saturating_sub(at)) {
-            None if registration.is_early && is_behind => (false, true),
+            None if ahead >= ahead_max => (false, true),
             Some(since) if since < CLAIM_TIMEOUT => (false, !registration.is_late),
             // This is the first notification, or the requester missed its turn. In the latter case, notify it again but
             // release its element to later waiters.
@@ -330,16 +350,20 @@ impl BlockedClients for Waiters {
 }
 
 impl Node {
-    /// Notifies a requester that it is its turn, unless it was notified recently. Returns `true` if an element is
-    /// reserved for it.
-    pub(super) fn notify_requester(&self, node: NodeId, token: u64, is_behind: bool) -> bool {
-        let (should_notify, is_kept) = self.blocking.record_notification(node, token, is_behind, self.now());
+    /// Notifies a requester that it is its turn, unless it was notified recently.
+    pub(super) fn notify_requester(&self, node: NodeId, token: u64, ahead: usize) -> Service {
+        let (should_notify, is_kept) = self.blocking.record_notification(node, token, ahead, self.now());
         if should_notify && node == self.config.id {
             self.blocking.has_turn(token, node);
         } else if should_notify {
             self.notifier().notify_turn(node, token);
         }
-        is_kept
+
+        match is_kept {
+            true if should_notify => Service::Notified,
+            true => Service::Expected,
+            false => Service::Done,
+        }
     }
 
     /// Runs one background step, which serves waiters whose wakeup was missed and handles requesters that did not retry

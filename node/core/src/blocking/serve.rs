@@ -4,6 +4,7 @@
 //! type are served in queue order until the key has nothing left. The keys that a served request changes are checked in
 //! turn, so chains of blocked moves complete. The process terminates because each step removes a waiter.
 
+use super::peers::NOTIFIED_MAX;
 use super::{Arrival, QueuePlace, Waiter, WaiterRef, Waiters};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, RunMode};
@@ -46,9 +47,20 @@ enum Claimant {
     /// The key has nothing for this waiter now.
     Unready,
     Ready {
-        /// Whether older waiters have yet to take their elements.
-        is_behind: bool,
+        /// The number of older waiters that have yet to take their elements.
+        ahead: usize,
     },
+}
+
+/// The state of a waiter after it has been offered data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Service {
+    /// No data is reserved for it.
+    Done,
+    /// It has just been notified of its turn.
+    Notified,
+    /// It has a turn, and has been or will be notified.
+    Expected,
 }
 
 impl Waiters {
@@ -207,6 +219,7 @@ impl Node {
         let mut start = Bound::Included(if let Occasion::Arrival(age) = occasion { age } else { Arrival::FIRST });
         let mut turns = 0;
         let mut needs_hold = false;
+        let mut has_skipped = false;
 
         while let Some((age, place, is_gone_of_use)) =
             self.blocking.next_place(key, start).filter(|(age, ..)| *age < end)
@@ -219,15 +232,15 @@ impl Node {
                 continue;
             }
 
-            let has_turn = match self.claimant(key, (age, &place), turns, is_gone_of_use) {
+            let service = match self.claimant(key, (age, &place), turns, is_gone_of_use) {
                 Claimant::Exhausted => {
                     self.blocking.end_turns_from(key, age);
                     break;
                 }
-                Claimant::Unready => false,
-                Claimant::Ready { is_behind } => self.serve_or_notify(view, worker, &place, is_behind, ready),
+                Claimant::Unready => Service::Done,
+                Claimant::Ready { ahead } => self.serve_or_notify(view, worker, &place, ahead, ready),
             };
-            if !has_turn {
+            if service == Service::Done {
                 self.blocking.end_turn(key, age);
                 continue;
             }
@@ -235,8 +248,9 @@ impl Node {
             needs_hold |= self.blocking.give_turn(key, age);
             turns += 1;
 
-            // Only the first turn can have changed. Walking the others for each waiter would take quadratic time.
-            if turns == 1
+            // Walking all turns for each waiter would take quadratic time, so stop at the first that has not changed.
+            if (service == Service::Expected || turns == NOTIFIED_MAX)
+                && !std::mem::replace(&mut has_skipped, true)
                 && occasion != Occasion::Scan
                 && let Some((count, last)) = self.blocking.last_turn(key)
             {
@@ -264,7 +278,7 @@ impl Node {
                 matches!(want, StreamWant::Undelivered(group) if self.blocking.is_turn_of_other(key, group, age));
             let is_met = || self.peek_value(key, |value| want.is_met(value.and_then(ValueRef::as_stream)));
 
-            return if !is_taken && is_met() { Claimant::Ready { is_behind: false } } else { Claimant::Unready };
+            return if !is_taken && is_met() { Claimant::Ready { ahead: 0 } } else { Claimant::Unready };
         }
 
         match self.inspect_key(key) {
@@ -272,28 +286,28 @@ impl Node {
             None => Claimant::Exhausted,
             Some((kind, _)) if kind != place.kind => Claimant::Unready,
             Some((_, count)) if turns >= count => Claimant::Exhausted,
-            Some(_) => Claimant::Ready { is_behind: turns > 0 },
+            Some(_) => Claimant::Ready { ahead: turns },
         }
     }
 
-    /// Serves a local waiter or notifies a remote one. Returns whether the waiter has yet to take its data.
+    /// Serves a local waiter or notifies a remote one.
     fn serve_or_notify(
         &self,
         view: &View,
         worker: usize,
         place: &QueuePlace,
-        is_behind: bool,
+        ahead: usize,
         ready: &mut VecDeque<WaitedKey>,
-    ) -> bool {
+    ) -> Service {
         match &place.waiter {
-            WaiterRef::Remote(node, token) => self.notify_requester(*node, *token, is_behind),
+            WaiterRef::Remote(node, token) => self.notify_requester(*node, *token, ahead),
             // The first elements are reserved for notified requesters.
-            WaiterRef::Own(_) if is_behind => true,
+            WaiterRef::Own(_) if ahead > 0 => Service::Expected,
             WaiterRef::Own(waiter) => {
                 if waiter.claim() {
                     self.serve_one(view, worker, waiter, ready);
                 }
-                false
+                Service::Done
             }
         }
     }

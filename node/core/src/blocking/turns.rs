@@ -7,10 +7,14 @@
 //!
 //! Requests that were already waiting for the lock run before the hold. They overlap the write that woke the waiter, and
 //! a busy queue would otherwise take one element per round trip.
+//!
+//! Several waiters are notified of their turns at once, and their requests arrive in any order. One that is early is
+//! parked in the hold until it is first, so a push of many elements costs one round trip and not one for each.
 
-use super::{Arrival, KeyQueues, WaitedKey, WaiterRef, Waiters};
+use super::{Arrival, KeyQueues, Requester, WaitedKey, WaiterRef, Waiters};
 use crate::node::Node;
 use dcache_keyspace::StreamWant;
+use dcache_state::clients::Wake;
 use dcache_state::locks::{Claim, Grant, Holder, OnConflict};
 use dcache_state::view::View;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +39,19 @@ struct Hold {
     end: Arrival,
     /// The time at which the hold expires. `None` if a waiter has come since the last check.
     until: Option<Duration>,
+    parked: BTreeMap<Arrival, ParkedRequest>,
+}
+
+/// The request of a waiter that has come before older ones. It runs when this is dropped.
+struct ParkedRequest {
+    resume: Wake,
+    until: Duration,
+}
+
+impl Drop for ParkedRequest {
+    fn drop(&mut self) {
+        (self.resume)();
+    }
 }
 
 impl Turns {
@@ -44,6 +61,7 @@ impl Turns {
             && let Some(hold) = &mut self.hold
         {
             hold.until = None;
+            hold.parked.remove(&age);
         }
     }
 }
@@ -59,6 +77,7 @@ impl KeyQueues {
             let Some(queue) = self.keys.get_mut(&key) else { continue };
             let Some(hold) = &mut queue.turns.hold else { continue };
 
+            hold.parked.retain(|_, request| now < request.until);
             if now < *hold.until.get_or_insert(now + HOLD_TIMEOUT) {
                 self.held.insert(key);
                 continue;
@@ -98,6 +117,9 @@ impl Waiters {
     pub(super) fn end_turns_from(&self, key: &WaitedKey, age: Arrival) {
         if let Some(turns) = self.queues.lock().turns(key) {
             turns.waiters.split_off(&age);
+            if let Some(hold) = &mut turns.hold {
+                hold.parked.split_off(&age);
+            }
         }
     }
 
@@ -117,12 +139,42 @@ impl Waiters {
         turns.groups.get(group).is_some_and(|other| *other != age && turns.waiters.contains(other))
     }
 
-    /// Releases the hold on a key if its waiters have come.
+    /// Parks the request of a waiter whose turn follows that of others. `park` creates it, and the callback that runs it.
+    /// Returns `None` if the request must run now.
+    pub fn park<T>(&self, requester: Requester, now: Duration, park: impl FnOnce() -> (T, Wake)) -> Option<T> {
+        // The thread that has notified the waiter may not have taken the hold yet.
+        let _serving = self.serving.lock();
+        let KeyQueues { keys, requesters, .. } = &mut *self.queues.lock();
+
+        let registration = requesters.get(&(requester.node, requester.token))?;
+        let until = registration.notified_at? + HOLD_TIMEOUT;
+        if now >= until || !registration.may_be_parked {
+            return None;
+        }
+
+        for key in &registration.keys {
+            if let Some(queue) = keys.get_mut(&(registration.database, key.clone()))
+                && let Turns { waiters, hold: Some(hold), .. } = &mut queue.turns
+                && waiters.contains(&registration.age)
+                && waiters.first() != Some(&registration.age)
+            {
+                let (request, resume) = park();
+                hold.parked.insert(registration.age, ParkedRequest { resume, until });
+                return Some(request);
+            }
+        }
+        None
+    }
+
+    /// Releases the hold on a key if its waiters have come. Otherwise resumes the first of them, if it is parked.
     pub(super) fn release_hold(&self, key: &WaitedKey) {
         let mut queues = self.queues.lock();
         let Some(Turns { waiters, groups, hold }) = queues.turns(key) else { return };
 
         hold.take_if(|hold| waiters.first().is_none_or(|first| *first >= hold.end));
+        if let Some((hold, first)) = hold.as_mut().zip(waiters.first()) {
+            hold.parked.remove(first);
+        }
         if waiters.is_empty() {
             groups.clear();
         }
@@ -144,7 +196,7 @@ impl Node {
             return;
         }
 
-        turns.hold = Some(Hold { _claim: claim, end, until: None });
+        turns.hold = Some(Hold { _claim: claim, end, until: None, parked: BTreeMap::new() });
         queues.held.insert(key.clone());
     }
 }

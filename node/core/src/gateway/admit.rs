@@ -30,7 +30,8 @@ enum Way<'a> {
     Now,
     Admitted(Admission<'a>),
     Job(&'static Command),
-    Move(Arc<Job>),
+    /// A blocking command that moves an element in a round, or is parked behind older waiters.
+    Blocking(Arc<Job>),
 }
 
 /// Runs a forwarded request, or returns the job that will. `is_own` is set if this node is the request's gateway.
@@ -48,7 +49,7 @@ pub(super) fn admit_and_serve(
     node.stats().worker(thread).served_for_peers.add(u64::from(!is_own));
 
     let served = with_forwarded(header, request, out, |args, out| {
-        let _key_guard = match way_of(cx, header, is_own, args) {
+        let _key_guard = match way_of(cx, header, is_own, request, args) {
             Way::Now => None,
             Way::Admitted(Admission::Now(key_guard)) => Some(key_guard),
             Way::Admitted(Admission::Queued(claim)) => {
@@ -62,7 +63,7 @@ pub(super) fn admit_and_serve(
                 return Served::Now(DataStatus::Replied);
             }
             Way::Admitted(Admission::Denied(_)) => return Served::Now(DataStatus::NotOwner),
-            Way::Move(job) => return Served::Later(job),
+            Way::Blocking(job) => return Served::Later(job),
             Way::Job(command) => {
                 let permissions = view.users.numbered(header.context.user).cloned();
                 if header.context.user != 0 && permissions.is_none() {
@@ -80,7 +81,7 @@ pub(super) fn admit_and_serve(
 }
 
 /// Decides how a forwarded request runs, and takes its locks if it runs on this worker.
-fn way_of<'a>(cx: &RoundContext<'a>, header: DataHeader, is_own: bool, args: Args<'_>) -> Way<'a> {
+fn way_of<'a>(cx: &RoundContext<'a>, header: DataHeader, is_own: bool, request: &[u8], args: Args<'_>) -> Way<'a> {
     let RoundContext { node, view, thread, .. } = *cx;
     let database = header.context.database;
     let admit = |command, args| Way::Admitted(node.admit(view, thread, command, args, database));
@@ -90,11 +91,14 @@ fn way_of<'a>(cx: &RoundContext<'a>, header: DataHeader, is_own: bool, args: Arg
         Some(PeerCommand::Block | PeerCommand::Poll) => {
             let Ok(call) = blocking::BlockingCall::parse(args) else { return Way::Now };
             let blocking::BlockingCall { requester, command, args, .. } = call;
+            if let Some(job) = node.blocking.park(requester, cx.now, || Job::parked(header, request, cx.now)) {
+                return Way::Blocking(job);
+            }
             if !blocking::moves_in_round(node, view, command, args, database) {
                 let _passes = call.pass_turns(node, thread);
                 return admit(command, args);
             }
-            return blocking::move_job(node, view, header, requester, command, args).map_or(Way::Now, Way::Move);
+            return blocking::move_job(node, view, header, requester, command, args).map_or(Way::Now, Way::Blocking);
         }
         Some(PeerCommand::Watch) if args.len() >= 2 => {
             return Way::Admitted(node.admit_with(thread, &[node.lock_on(view, database, &args[1], true)]));
@@ -188,8 +192,11 @@ impl Node {
 
         let queued_claim = job.queued_claim.lock().take();
         let status = match queued_claim.map(|claim| self.resume(worker, claim)) {
-            // The claim of a step belongs to its participant.
-            None => round::serve::serve(&cx, header, request, &mut reply).map_or(Ok(DataStatus::Replied), Err)?,
+            // The claim of a step belongs to its participant, and a waiter has none.
+            None => match admit_and_serve(&cx, (header, true), request, &mut reply) {
+                Served::Now(status) => status,
+                Served::Later(job) => return Err(job),
+            },
             Some(Admission::Now(_key_guard)) => super::serve(self, &view, worker, header, request, &mut reply),
             Some(Admission::Denied(busy @ Denial::Busy(_))) => return Ok(JobState::Refused(busy.into())),
             Some(_) => DataStatus::NotOwner,

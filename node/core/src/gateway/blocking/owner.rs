@@ -3,8 +3,8 @@
 //! A `BLMOVE` whose destination is on another node waits on the owner of its source, holding nothing. When its turn
 //! comes, that node runs it as a round. It stays registered until the round ends, or a later waiter could take its element.
 
-use super::{NOTHING, READY, YIELDED};
-use crate::blocking::{Arrival, Occasion, Requester};
+use super::{NOTHING, READY, YIELDED, reads_streams};
+use crate::blocking::{Arrival, EmptyAttempt, Occasion, Requester};
 use crate::gateway::merge::is_null;
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, RunMode};
@@ -12,9 +12,11 @@ use crate::job::{EncodedRequest, Job, JobState, Mover};
 use crate::node::Node;
 use crate::route;
 use dcache_commands::{self as command, Command, Flags, Routing};
+use dcache_engine::Kind;
 use dcache_keyspace::internal::XPROBE;
 use dcache_notifications::BlockedClients;
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::ONE_SERVER;
 use dcache_protocol::peer::{DataHeader, PeerCommand, RequestContext};
 use dcache_protocol::resp::parse::Args;
 use dcache_replication::reply_buffer::ReplyBuffer;
@@ -166,14 +168,19 @@ fn try_or_wait(
     state.promised = promised_before(node, requester, database, command, args);
 
     let start = out.len();
-    let is_early = !state.promised.is_empty();
+    let is_lone_pop = takes.is_none() && !only_waits && !reads_streams(command) && view.level() >= ONE_SERVER;
+    let attempt = EmptyAttempt { is_early: !state.promised.is_empty(), is_lone_pop };
     let has_yielded = node.yields_element(database, &state.promised);
 
     let mut only_registers = only_waits;
     if let Some(takes) = takes {
+        // A key of another type does not wake a client. It may have been written after the key that did.
+        let wanted = if command.docs.group == "list" { Kind::List } else { Kind::SortedSet };
+        let is_blocked = node.blocking.is_registered(requester);
         let has_data = |key: &[u8]| {
             let key = (database, Box::from(key));
-            state.promised.binary_search(&key.1).is_err() && node.inspect_key(&key).is_some()
+            let counts = |(kind, _)| kind == wanted || !is_blocked;
+            state.promised.binary_search(&key.1).is_err() && node.inspect_key(&key).is_some_and(counts)
         };
 
         match command::keys_of(command, args).position(has_data) {
@@ -208,7 +215,7 @@ fn try_or_wait(
     let Some(waits_for) = waits_for else { return Ok(()) };
     out.truncate(start);
     if may_wait {
-        node.blocking.register(node, requester, database, &waits_for, is_early)?;
+        node.blocking.register(node, requester, database, &waits_for, attempt)?;
         // A write between the attempt and the registration did not notify this waiter.
         let keys = waits_for.keys.iter().map(|key| (database, key.clone())).collect();
         node.serve_waiters(view, worker, keys, Occasion::Arrival(Arrival::FIRST));

@@ -160,6 +160,22 @@ fn waiters_are_served_in_arrival_order_across_nodes() {
 }
 
 #[test]
+fn waiters_of_one_push_are_notified_together() {
+    let cluster = Cluster::new(3);
+    cluster.exchange_interests();
+    let key = key_of(1, 3, 0);
+    let mut clients = [0, 2, 0].map(|at| waiting(&cluster, at, &format!("BLPOP {key} 0")));
+
+    cluster.client(1, ListenerKind::Gateway).run(&format!("RPUSH {key} a b c"));
+    cluster.exchange_interests();
+
+    for (client, element) in clients.iter_mut().zip(["a", "b", "c"]) {
+        assert_eq!(client.received(), popped(&key, element));
+    }
+    assert!(has_no_waiters(&cluster));
+}
+
+#[test]
 fn later_clients_cannot_take_reserved_elements() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
@@ -347,6 +363,20 @@ fn keys_on_several_nodes_are_tried_in_order() {
     client.run(&format!("BLPOP {other} 0"));
     assert_eq!(client.request("EXEC"), "*1|*-1|");
     assert!(client.blocked.is_none() && has_no_waiters(&cluster));
+}
+
+#[test]
+fn key_of_another_type_does_not_fail_a_woken_pop() {
+    let cluster = Cluster::new(3);
+    cluster.exchange_interests();
+    let [first, second] = [1, 2].map(|node| key_of(node, 3, 0));
+    let mut client = waiting(&cluster, 0, &format!("BLPOP {first} {second} 0"));
+
+    cluster.client(2, ListenerKind::Gateway).run(&format!("RPUSH {second} a"));
+    cluster.client(1, ListenerKind::Gateway).run(&format!("SET {first} text"));
+    cluster.exchange_interests();
+
+    assert_eq!(client.received(), popped(&second, "a"));
 }
 
 #[test]
