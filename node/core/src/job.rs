@@ -107,8 +107,8 @@ pub struct Job {
     pub reply: JobReply,
     wake: Mutex<Option<Wake>>,
     pub(crate) has_started: AtomicBool,
-    /// Whether the job has entered a script or function, and is thus subject to the time limit.
-    pub(crate) runs_lua: AtomicBool,
+    /// Whether the job has entered a script or function that the time limit stops even while it waits for other nodes.
+    pub(crate) is_timed: AtomicBool,
     /// Start time in nanoseconds on the monotonic clock.
     began: AtomicU64,
     has_written: AtomicBool,
@@ -210,7 +210,7 @@ impl Job {
             reply: JobReply::default(),
             wake: Mutex::new(None),
             has_started: AtomicBool::new(false),
-            runs_lua: AtomicBool::new(false),
+            is_timed: AtomicBool::new(false),
             began: AtomicU64::new(0),
             has_written: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),

@@ -263,7 +263,7 @@ impl Scripts {
 
         let running = self.running();
         let older_than = |age| running.iter().filter(move |job| now.saturating_sub(job.began()) >= age);
-        for job in older_than(self.time_limit()).filter(|job| job.runs_lua.load(Relaxed)) {
+        for job in older_than(self.time_limit()).filter(|job| job.is_timed.load(Relaxed)) {
             job.end_by(AbortReason::TimeLimit);
         }
 

@@ -131,7 +131,7 @@ pub(super) struct ScriptHost {
     /// The job's start time in Unix milliseconds. All of its commands see this time.
     pub now_ms: Cell<u64>,
     version: Cell<Version>,
-    /// Number of times that the running script has been checked on a worker.
+    /// Number of times that the running script has been checked.
     checks: Cell<u32>,
     /// The script's latest command, and its reply.
     request: RefCell<ScriptRequest>,
@@ -233,6 +233,11 @@ impl ScriptHost {
                 self.wake_completed();
                 if let Some(running) = running {
                     self.release_group_if_slow(&running.job);
+
+                    // The first check can come at any instruction, because earlier scripts count towards the interval.
+                    if self.count_check() > 0 {
+                        self.check_time_limit(&running.job);
+                    }
                 }
             }
         }
@@ -241,6 +246,17 @@ impl ScriptHost {
             Some(running) if running.job.end() != AbortReason::Not => Some(stopped(&running.job)),
             _ if is_late => Some("ERR FUNCTION LOAD timeout"),
             _ => (self.is_ending.get() || self.is_abandoned.get()).then_some(RESTART),
+        }
+    }
+
+    /// Counts a check of the running script, and returns the number of earlier ones.
+    fn count_check(&self) -> u32 {
+        self.checks.replace(self.checks.get().saturating_add(1))
+    }
+
+    fn check_time_limit(&self, job: &Job) {
+        if self.node.now().saturating_sub(job.began()) >= self.node.scripts.time_limit() {
+            job.end_by(AbortReason::TimeLimit);
         }
     }
 
@@ -284,17 +300,15 @@ impl ScriptHost {
     /// Abandons a script that is too slow for a worker, unless it cannot be undone.
     fn limit_time_on_worker(&self, lua: &Lua, job: &Job) {
         let took = self.node.now().saturating_sub(job.began());
-        if self.checks.replace(self.checks.get().saturating_add(1)) < WORKER_CHECKS_MAX && took <= SHORT {
+        if self.count_check() < WORKER_CHECKS_MAX && took <= SHORT {
             return;
         }
         if let Some(attempt) = self.attempt.borrow_mut().as_mut().filter(|attempt| attempt.can_undo(job)) {
             attempt.round.abort_cause.get_or_insert(AbortCause::Conflict);
             return self.is_abandoned.set(true);
         }
-        // Check the time limit here, because this worker may be the one that would run the sweep.
-        if took >= self.node.scripts.time_limit() {
-            job.end_by(AbortReason::TimeLimit);
-        }
+        // This worker may be the one that would run the sweep.
+        self.check_time_limit(job);
         if !self.is_gc_changed.replace(true) {
             collect_at(lua, GC_PAUSE);
         }

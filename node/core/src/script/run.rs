@@ -415,7 +415,9 @@ impl LuaVm {
             state.written.unlogged.note(&view, command, args, database);
         }
 
-        job.runs_lua.store(true, Relaxed);
+        // A script without undo data is torn if it is stopped, so that happens only once it computes.
+        let is_exclusive = self.host.attempt.borrow().as_ref().is_some_and(|attempt| attempt.history.is_exclusive);
+        job.is_timed.store(!is_exclusive, Relaxed);
         if let Some(name) = &name {
             job.set_function(name);
         }
