@@ -613,7 +613,7 @@ fn joined(is_behind: bool, value: &[u8], more: &[u8]) -> MemcachedResult<Vec<u8>
 
 /// Adds or subtracts `by`. As in memcached, an increment wraps at 64 bits and a decrement stops at 0.
 fn sum(value: &[u8], by: u64, is_less: bool) -> MemcachedResult<String> {
-    let number = number_of(value.trim_ascii_end());
+    let number = number_of(value.trim_ascii());
     let number = number.ok_or(MemcachedError::Client(NOT_NUMERIC))?;
     Ok(if is_less { number.saturating_sub(by) } else { number.wrapping_add(by) }.to_string())
 }

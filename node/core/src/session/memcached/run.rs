@@ -34,8 +34,8 @@ const STRETCHES_MIN: usize = 3;
 /// A session's progress with runs.
 #[derive(Debug, Default)]
 pub(super) struct Runs {
-    /// The job of the run in progress, and the owner of each of its requests.
-    sent: Option<(Arc<Job>, Vec<NodeId>)>,
+    /// The job of the run in progress, and its requests.
+    sent: Option<(Arc<Job>, Vec<Unit>)>,
     /// Time at which the latest run was sent.
     since: Duration,
     /// The replies to the next requests in the input.
@@ -44,10 +44,17 @@ pub(super) struct Runs {
     ordinary: usize,
 }
 
+/// One request of a run.
+#[derive(Clone, Copy, Debug)]
+struct Unit {
+    owner: NodeId,
+    is_write: bool,
+}
+
 /// The requests at the front of the input.
 #[derive(Default)]
 struct Survey {
-    owners: Vec<NodeId>,
+    units: Vec<Unit>,
     parts: Vec<Part>,
     is_strong: bool,
 }
@@ -74,10 +81,10 @@ impl Survey {
         }
         encode_request(&frame, &mut request);
 
-        let call = Call { index: unit_index(self.owners.len(), false), database: 0, request: &request };
+        let call = Call { index: unit_index(self.units.len(), false), database: 0, request: &request };
         call.encode(&mut Part::with_capacity(&mut self.parts, owner, || request.len()).work.calls);
 
-        self.owners.push(owner);
+        self.units.push(Unit { owner, is_write: !command.row().is_read() });
         self.is_strong |= is_strong(node, view, 0, key, slot);
         true
     }
@@ -100,9 +107,9 @@ impl Session {
             return None;
         }
 
-        let Survey { owners, parts, is_strong } = self.survey_run(node, view, input);
-        if owners.chunk_by(PartialEq::eq).count() < STRETCHES_MIN {
-            self.reading.runs.ordinary = owners.len().saturating_sub(1);
+        let Survey { units, parts, is_strong } = self.survey_run(node, view, input);
+        if units.chunk_by(|one, next| one.owner == next.owner).count() < STRETCHES_MIN {
+            self.reading.runs.ordinary = units.len().saturating_sub(1);
             return None;
         }
         if self.state.has_open_requests() {
@@ -116,13 +123,13 @@ impl Session {
             // The survey has checked the permissions, so the run can share a round with those of other users.
             context: RequestContext { client: 0, user: 0, ..origin.context },
             parts,
-            units: owners.len(),
+            units: units.len(),
             needs: Needs { is_strong, ..Needs::default() },
             epoch: view.epoch(),
         };
         node.rounds.gather(&RoundContext::new(node, view, self.worker), run);
 
-        self.reading.runs.sent = Some((Arc::clone(&job), owners));
+        self.reading.runs.sent = Some((Arc::clone(&job), units));
         self.reading.runs.since = origin.started;
         Some(Step::Forward(Box::new(PendingReply::pipeline(origin, job))))
     }
@@ -130,7 +137,7 @@ impl Session {
     /// Takes the replies of the run in progress, if there is one. Returns `false` if they have not arrived.
     pub(super) fn receive_run(&mut self, view: &View) -> bool {
         let runs = &mut self.reading.runs;
-        let Some((job, owners)) = runs.sent.take_if(|(job, _)| job.reply.is_settled()) else {
+        let Some((job, units)) = runs.sent.take_if(|(job, _)| job.reply.is_settled()) else {
             return runs.sent.is_none();
         };
         let JobState::Pipelined(PipelineReplies { parts, attempted, unconfirmed }) = job.reply.take() else {
@@ -138,15 +145,15 @@ impl Session {
         };
 
         let mut unread = Unread::new(&parts);
-        for (position, &owner) in owners.iter().enumerate() {
+        for (position, &Unit { owner, is_write }) in units.iter().enumerate() {
             let reply = match unread.locate_next(owner).map(|(part, at)| &parts[part].replies()[at]) {
                 Some([b'-', error @ ..]) => {
                     error_line(&WireError::Other(String::from_utf8_lossy(error).trim_end().into())).into_bytes()
                 }
                 Some(reply) => reply.to_vec(),
                 None if position < attempted => {
-                    let lost = gateway::explain(view, Some(owner), ForwardError::LinkLost, true);
-                    error_line(unconfirmed.as_ref().unwrap_or(&lost)).into_bytes()
+                    let lost = gateway::explain(view, Some(owner), ForwardError::LinkLost, is_write);
+                    error_line(unconfirmed.as_ref().filter(|_| is_write).unwrap_or(&lost)).into_bytes()
                 }
                 None => break,
             };
@@ -154,8 +161,8 @@ impl Session {
         }
 
         // The request at which the round was cut runs alone, and queues for its key.
-        runs.ordinary = usize::from(runs.replies.len() < owners.len());
-        self.pipelining.adapt_window(runs.replies.len(), owners.len());
+        runs.ordinary = usize::from(runs.replies.len() < units.len());
+        self.pipelining.adapt_window(runs.replies.len(), units.len());
         true
     }
 
@@ -193,7 +200,7 @@ impl Session {
         let mut survey = Survey::default();
         let mut surveyed = 0;
 
-        while survey.owners.len() < self.pipelining.window.unwrap_or(UNITS_MAX) {
+        while survey.units.len() < self.pipelining.window.unwrap_or(UNITS_MAX) {
             let next = match self.reading.is_binary() {
                 true => binary::next(&input[surveyed..], false),
                 false => read::next(&input[surveyed..], &mut 0),
@@ -203,7 +210,7 @@ impl Session {
             surveyed += length;
             let add = |command: &KeyCommand<'_>| {
                 // Reads need not wait for each other, so none starts a run.
-                let may_be_next = !survey.owners.is_empty() || !command.row().is_read();
+                let may_be_next = !survey.units.is_empty() || !command.row().is_read();
                 may_be_next && self.may_join_run(node, view, command) && survey.add(node, view, command)
             };
             if surveyed > BYTES_MAX || request.excess > 0 || !with_key_command(&request, add).unwrap_or(false) {
