@@ -103,6 +103,11 @@ impl Notifier<'_> {
     /// Handles a marker from `peer` for entries that it has dropped.
     pub(super) fn on_loss(&self, peer: NodeId, missed: Missed) {
         self.disconnect_subscribers(missed);
+        self.resync(peer);
+    }
+
+    /// Makes up for the turns and key changes that `peer` may have dropped.
+    pub(super) fn resync(&self, peer: NodeId) {
         self.blocking.may_have_turns(peer);
         self.repeat_interest(peer);
     }

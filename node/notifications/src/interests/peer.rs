@@ -99,7 +99,7 @@ impl Peer {
             old.queue.acknowledge(old.queue.end(), &[]);
         } else if is_same {
             // The process has returned, and may receive a batch before it learns that it was down.
-            old.queue.lose(Kind::LostMessages);
+            old.queue.lose_until(epoch);
         }
 
         let sending = match old.sending {

@@ -210,6 +210,12 @@ impl Queue {
         self.put(Entry::new(marker, b"", b""));
     }
 
+    /// Replaces all entries with the marker for a peer that was marked down until `epoch`.
+    pub fn lose_until(&mut self, epoch: u64) {
+        self.remove_until(self.end());
+        self.put(Entry::new(Kind::LostMessages, &epoch.to_le_bytes(), b""));
+    }
+
     /// Drops all entries, and ends all waits without an acknowledgement.
     pub fn give_up(&mut self, has_failed: bool) {
         self.lose(Kind::LostMessages);

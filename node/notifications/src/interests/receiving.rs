@@ -158,6 +158,10 @@ impl Notifier<'_> {
             Kind::RedirectBroken => self.on_broken_redirect(from, id_of(subject)),
             Kind::InterestForgotten => self.repeat_interest(from),
             Kind::LostEvents => self.on_loss(from, Missed::RemoteEvents),
+            // This node has warned its listeners when it learned that it had been marked down. Later ones have missed nothing.
+            Kind::LostMessages if !subject.is_empty() && self.view().epoch_named() >= id_of(subject) => {
+                self.resync(from)
+            }
             Kind::LostMessages => self.on_loss(from, Missed::Messages),
         }
         0
