@@ -17,6 +17,8 @@ mod burst;
 mod commands;
 mod cost;
 mod coverage;
+mod crowds;
+mod distinct;
 mod driver;
 pub mod features;
 mod incidents;

@@ -228,7 +228,7 @@ impl Driver {
         let contents = self.oracle.reference.decode(payload);
         let flags = reading.unit.keys.first().and_then(|key| self.flags_of(*key)).unwrap_or(0);
 
-        Some(Rc::new(Entry { payload: payload.clone(), contents, flags, expiry }))
+        Some(Entry::new(payload.clone(), contents, flags, expiry))
     }
 
     /// Returns the flags that a key has on its primary. `DUMP` does not include them.

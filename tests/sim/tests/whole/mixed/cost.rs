@@ -5,37 +5,40 @@
 
 use super::driver::{Checked, Client, Driver};
 use super::features::Feature;
-use super::unit::{Form, Outcome, Unit, args};
+use super::unit::{Form, Outcome, Unit};
 use crate::world::World;
-use dcache_protocol::resp::value::Value;
-use futures_util::future::join_all;
-use tokio::time::sleep;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The most requests that one command, or one pipeline of single-key commands, may cause for each node.
 const MESSAGES_PER_NODE: u64 = 10;
 
-/// The bytes of a pipeline that may cost as much as one command. A connection reads a longer one in several batches.
+/// The bytes and the arguments of a pipeline that may cost as much as one command. A connection reads a longer one in
+/// several batches.
 const BATCH_BYTES: usize = 256 << 10;
+const BATCH_ARGS: usize = 4096;
 
 /// The number of commands in a long pipeline.
 const LONG_PIPELINE: usize = 100;
 
-/// The number of clients that wait for one key, and the most requests between nodes for serving each.
-const CROWD: usize = 150;
-const MESSAGES_PER_WAITER: u64 = 3;
-
 /// The totals of a cluster's counters.
-#[derive(Clone, Copy)]
 pub struct Meter {
-    messages: u64,
+    pub messages: u64,
     flights: u64,
-    evictions: u64,
+    /// The evictions of each namespace, by name.
+    evictions: BTreeMap<String, u64>,
 }
 
 impl Meter {
     pub fn read(world: &World) -> Meter {
-        let processes = world.nodes().filter_map(|node| world.process(node));
-        let evictions = processes.flat_map(|process| process.core.engine().stats()).map(|stats| stats.evictions).sum();
+        let mut evictions = BTreeMap::new();
+        for process in world.nodes().filter_map(|node| world.process(node)) {
+            let view = process.core.view();
+            let stats = process.core.engine().stats();
+            for (id, spec) in view.namespaces() {
+                let count = stats.get(usize::from(id.0)).map_or(0, |stats| stats.evictions);
+                *evictions.entry(spec.name.clone()).or_default() += count;
+            }
+        }
 
         let probes = world.probes.borrow();
         Meter { messages: probes.served - probes.parts, flights: probes.flights, evictions }
@@ -44,7 +47,7 @@ impl Meter {
 
 impl Driver {
     /// Checks what `units` have cost since the reading `before`.
-    pub fn check_cost(&self, units: &[Unit], outcomes: &[Outcome], before: Meter) -> Checked {
+    pub fn check_cost(&self, units: &[Unit], outcomes: &[Outcome], before: &Meter) -> Checked {
         if !self.causes.incidents.is_empty() {
             return Ok(());
         }
@@ -52,12 +55,14 @@ impl Driver {
         let after = Meter::read(&self.world);
         if let ([unit], [Outcome::Refused(error)]) = (units, outcomes)
             && unit.form == Form::Command
-            && after.evictions > before.evictions
         {
-            return Err(format!(
-                "evictions: {unit} evicted {} keys, and failed: {error}",
-                after.evictions - before.evictions
-            ));
+            let names: BTreeSet<&String> = unit.keys.iter().map(|key| &self.causes.spec(*key).name).collect();
+            let total = |meter: &Meter| names.iter().filter_map(|name| meter.evictions.get(*name)).sum::<u64>();
+
+            let evicted = total(&after).saturating_sub(total(before));
+            if evicted > 0 {
+                return Err(format!("evictions: {unit} evicted {evicted} keys, and failed: {error}"));
+            }
         }
 
         let is_simple = |unit: &Unit| unit.form == Form::Command && unit.keys.len() == 1 && unit.is_single_key();
@@ -67,8 +72,8 @@ impl Driver {
         // The requests of a pipeline for one node are forwarded one by one, but travel together.
         let messages = if units.len() > 1 { after.flights - before.flights } else { after.messages - before.messages };
 
-        let bytes: usize = units.iter().flat_map(|unit| unit.requests.iter().flatten()).map(String::len).sum();
-        let batches = 1 + bytes / BATCH_BYTES;
+        let args = || units.iter().flat_map(|unit| unit.requests.iter().flatten());
+        let batches = 1 + args().map(String::len).sum::<usize>() / BATCH_BYTES + args().count() / BATCH_ARGS;
         if is_bounded && messages > MESSAGES_PER_NODE * (batches * self.world.layout.nodes) as u64 {
             return Err(format!("messages: {} units, starting with {}, took {messages}", units.len(), units[0]));
         }
@@ -81,42 +86,5 @@ impl Driver {
 
         self.world.count_success(Feature::LongPipelines.counter());
         self.run_units(client, &units).await.map(drop)
-    }
-
-    /// Blocks many clients on a key of their own, and serves them all with one push.
-    pub async fn serve_crowd(&mut self, writer: &mut Client) -> Checked {
-        let mut waiters = Vec::new();
-        for _ in 0..CROWD {
-            waiters.extend(Client::connect(&self.world, &[], self.version).await);
-        }
-        self.world.count_success(Feature::Crowds.counter());
-
-        // The key is in another database than the model's, and in a namespace without a limit.
-        let key = format!("{}crowd{}", super::layout::SCANNED_PREFIX, self.world.next_value());
-        let select = |database| args(&["SELECT", database]);
-        let pop = [select("3"), args(&["BLPOP", &key, "5"])];
-        let mut push = args(&["RPUSH", &key]);
-        push.extend((0..waiters.len()).map(|element| element.to_string()));
-
-        let world = self.world.clone();
-        let wake = async {
-            sleep(3 * super::waiters::BLOCKED_AFTER).await;
-
-            let before = Meter::read(&world);
-            writer.send(&[select("3"), push, select("0")]).await;
-            before
-        };
-        let (replies, before) = tokio::join!(join_all(waiters.iter_mut().map(|waiter| waiter.send(&pop))), wake);
-
-        let served = replies.iter().flatten().filter(|replies| matches!(replies[1], Value::Array(_))).count();
-        if served < waiters.len() {
-            return Err(format!("crowd: only {served} of {} waiters were served", waiters.len()));
-        }
-
-        let messages = Meter::read(&world).messages - before.messages;
-        if messages > MESSAGES_PER_WAITER * served as u64 {
-            return Err(format!("messages: serving {served} waiters took {messages}"));
-        }
-        Ok(())
     }
 }

@@ -96,7 +96,7 @@ fn in_effect(seed: u64, features: Features, counts: &Counts) -> Vec<Feature> {
 
         Switchovers | Moves | Joins | ReplicaChanges | Restarts | FullStops | Crashes | FullCrashes | Pauses
         | Isolation | LinkCuts | PacketLoss | Concurrent | Memcached | Runs | SharedRounds | Users | Waiters
-        | LongPipelines | Crowds | RacingReads => counts.contains_key(&feature.counter()),
+        | LongPipelines | Crowds | ImpatientConsumers | RacingReads => counts.contains_key(&feature.counter()),
         _ => true,
     };
     features.iter().filter(is_in_effect).collect()

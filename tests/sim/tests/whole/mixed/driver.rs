@@ -309,6 +309,7 @@ impl Driver {
             26..32 if has(Feature::Waiters) && is_calm => self.wake_waiters(&mut client).await?,
             3..5 if has(Feature::LongPipelines) && is_calm => self.run_long_pipeline(&mut client).await?,
             5 if has(Feature::Crowds) && is_calm => self.serve_crowd(&mut client).await?,
+            6 if has(Feature::ImpatientConsumers) && is_calm => self.feed_impatient_consumers(&mut client).await?,
             8..15 | 94..97 if has(Feature::Runs) => {
                 let units: Vec<Unit> =
                     (0..self.world.random(3..12)).map(|_| self.workload.unit_of_run(false)).collect();
@@ -344,7 +345,7 @@ impl Driver {
         let retries = units.iter().all(|unit| unit.form == Form::Script).then(|| round_retries(&self.world));
         let meter = Meter::read(&self.world);
         let (outcomes, span) = client.run(&self.world, units).await;
-        self.check_cost(units, &outcomes, meter)?;
+        self.check_cost(units, &outcomes, &meter)?;
         if retries.is_some_and(|before| round_retries(&self.world) > before) {
             Rare::ScriptRestart.count(&self.world);
         }
@@ -492,8 +493,8 @@ impl Driver {
                 ("EXECABORT", has_limit || self.causes.is_interrupted())
             }
             Outcome::Refused(_) => ("refused", self.causes.is_interrupted()),
-            // A script that flushes runs without undo data, so a limit leaves its outcome open.
-            Outcome::Unknown if (has_limit || has(Feature::ScriptTimeLimit)) && unit.flushes() => ("unknown", true),
+            // A script that flushes runs without undo data, so a lack of memory leaves its outcome open.
+            Outcome::Unknown if has_limit && unit.flushes() => ("unknown", true),
             Outcome::Unknown => ("unknown", self.causes.is_interrupted()),
         };
         if !has_cause && let Outcome::Replied(reply) = outcome {

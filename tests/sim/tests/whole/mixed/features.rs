@@ -137,6 +137,8 @@ features! {
     RacingReads: 500,
     /// Values move between keys often, and in parts of a few bytes or kilobytes.
     SmallParts: 400,
+    /// Consumers that block on several keys with short timeouts, while elements arrive.
+    ImpatientConsumers: 150,
 }
 
 impl Feature {

@@ -4,7 +4,7 @@ use super::unit::{KeyId, Unit};
 use dcache_protocol::PartitionId;
 use dcache_protocol::resp::value::Value;
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub struct Span {
 }
 
 /// The period in which a key expires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Expiry {
     earliest: Duration,
     latest: Duration,
@@ -35,6 +35,8 @@ pub struct Entry {
     /// The client flags of a memcached item, or 0.
     pub flags: u32,
     pub expiry: Option<Expiry>,
+    /// A hash of everything but the payload.
+    digest: u64,
 }
 
 /// The deviations from a single server that one key may show. Each is allowed only once its cause has occurred.
@@ -65,11 +67,11 @@ pub struct Change {
     pub is_concurrent: bool,
     /// Whether the unit changed nothing in another history that has led to the same entries.
     pub may_be_void: bool,
-    pub before: Vec<(KeyId, Option<Rc<Entry>>)>,
+    pub before: Rc<[(KeyId, Option<Rc<Entry>>)]>,
 }
 
 /// A concurrent change of one key.
-#[derive(PartialEq)]
+#[derive(PartialEq, Hash)]
 pub struct Step<'a> {
     key: KeyId,
     number: u64,
@@ -94,9 +96,7 @@ impl Expiry {
     }
 
     pub fn set_by(self, unit: &Unit) -> Expiry {
-        let origin = BuildHasherDefault::<DefaultHasher>::default().hash_one(&unit.requests);
-
-        Expiry { origin: Some(origin), ..self }
+        Expiry { origin: Some(hash_of(&unit.requests)), ..self }
     }
 
     pub fn may_be_due(self, now: Duration) -> bool {
@@ -104,11 +104,28 @@ impl Expiry {
     }
 }
 
+impl Entry {
+    pub fn new(payload: Vec<u8>, contents: Value, flags: u32, expiry: Option<Expiry>) -> Rc<Entry> {
+        let digest = hash_of(&(digest_of(&contents), flags, expiry));
+        Rc::new(Entry { payload, contents, flags, expiry, digest })
+    }
+}
+
 impl PartialEq for Entry {
     fn eq(&self, other: &Entry) -> bool {
+        let has_same_data =
+            || self.expiry == other.expiry && self.flags == other.flags && self.contents == other.contents;
+
         // States share most of their entries.
-        std::ptr::eq(self, other)
-            || (self.expiry == other.expiry && self.flags == other.flags && self.contents == other.contents)
+        std::ptr::eq(self, other) || (self.digest == other.digest && has_same_data())
+    }
+}
+
+impl Eq for Entry {}
+
+impl Hash for Entry {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        hasher.write_u64(self.digest);
     }
 }
 
@@ -120,9 +137,9 @@ impl Change {
 
 impl State {
     /// Returns the states that differ from this one by what may have happened to `key` by the time of `span`.
-    pub fn variants(&self, key: KeyId, span: Span, permits: &[Permit]) -> Vec<State> {
+    pub fn variants(self, key: KeyId, span: Span, permits: &[Permit]) -> Vec<State> {
         let permit = permits[key];
-        let mut rolled_back = vec![self.clone()];
+        let mut rolled_back = Vec::new();
         for (index, _) in self.changes.iter().enumerate().rev().filter(|(_, change)| change.touches(key)) {
             if permit.reloaded.is_some() {
                 rolled_back.extend(self.undo(index, |other| permits[other].reloaded == permit.reloaded, true));
@@ -133,7 +150,7 @@ impl State {
         }
 
         let mut variants = Vec::new();
-        for state in rolled_back {
+        for state in [self].into_iter().chain(rolled_back) {
             let expiry = state.entries[key].as_ref().and_then(|entry| entry.expiry);
             let may_expire = expiry.is_some_and(|expiry| expiry.may_be_due(span.end));
             let may_vanish = state.entries[key].is_some() && (may_expire || permit.may_vanish);
@@ -182,7 +199,8 @@ impl State {
         let mut entries: Vec<_> = self.entries.iter().collect();
         let mut order = Vec::new();
 
-        for change in self.changes.iter().rev() {
+        let first = self.changes.iter().position(|change| change.is_concurrent).unwrap_or(self.changes.len());
+        for change in self.changes[first..].iter().rev() {
             // An expiry has no number, so its time stands in.
             let number = if change.unit == 0 { change.at.as_micros() as u64 } else { change.unit };
 
@@ -216,7 +234,7 @@ impl State {
     /// Returns the state after `key` has vanished. If `stays_distinct` is set, it is not merged with one in which it has not.
     fn without(&self, key: KeyId, span: Span, stays_distinct: bool) -> State {
         let mut state = self.clone();
-        let before = vec![(key, state.entries[key].take())];
+        let before = [(key, state.entries[key].take())].into();
 
         state.changes.push(Change {
             unit: 0,
@@ -250,11 +268,27 @@ impl State {
             }
 
             state.bereft.extend(change.connection);
-            for (key, entry) in change.before.extract_if(.., |(key, _)| in_scope(*key)) {
+            let (restored, kept): (Vec<_>, Vec<_>) = change.before.iter().cloned().partition(|(key, _)| in_scope(*key));
+            for (key, entry) in restored {
                 state.entries[key] = entry;
             }
+            change.before = kept.into();
         }
         state.changes.retain(|change| !change.before.is_empty());
         Some(state)
     }
+}
+
+/// Returns a hash that is the same in every run.
+pub fn hash_of(value: &impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}
+
+/// Returns a hash of the strings and the structure of a key's contents.
+fn digest_of(value: &Value) -> u64 {
+    let parts: Vec<u64> = match value {
+        Value::Map(pairs) => pairs.iter().flat_map(|(name, value)| [name, value]).map(digest_of).collect(),
+        other => other.as_slice().into_iter().flatten().map(digest_of).collect(),
+    };
+    hash_of(&(value.as_bytes(), parts))
 }

@@ -4,10 +4,12 @@
 //! adds another, as does each deviation that a [`Permit`] allows and that no reply has ruled out yet. A unit is run on
 //! the reference in each state, and the states that give another reply are dropped. If none is left, the cluster is wrong.
 
+use super::distinct::{Distinct, dedup};
 use super::model::{Change, Entry, Permit, Span, State};
 use super::reference::{Evaluation, Event, Reference};
 use super::unit::{Form, KeyId, Outcome, Unit, show};
 use dcache_protocol::resp::value::Value;
+use std::collections::HashSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -101,8 +103,7 @@ impl Oracle {
 
     /// Returns the number of possible states that a read can distinguish, or 0 if the oracle has given up.
     pub fn uncertainty(&self) -> usize {
-        let is_first = |at: &usize| self.states[..*at].iter().all(|known| known.entries != self.states[*at].entries);
-        (0..self.states.len()).filter(is_first).count()
+        self.states.iter().map(|state| &state.entries).collect::<HashSet<_>>().len()
     }
 
     /// Returns whether a client-side cache may hold `contents` for `key` at `now`.
@@ -318,12 +319,12 @@ impl Oracle {
 
         // The states after each subset of the units, indexed by its bit mask.
         let all: usize = (1 << units.len()) - 1;
-        let mut reached: Vec<Vec<State>> = vec![Vec::new(); all + 1];
-        reached[0] = std::mem::take(&mut self.states);
+        let mut reached = vec![Distinct::default(); all + 1];
+        reached[0].states = std::mem::take(&mut self.states);
         let mut violations = Vec::new();
 
         for done in 0..all {
-            let states = std::mem::take(&mut reached[done]);
+            let states = std::mem::take(&mut reached[done]).states;
             let pending = || units.iter().enumerate().filter(move |(at, _)| done & (1 << *at) == 0);
 
             for (at, next) in pending() {
@@ -344,13 +345,11 @@ impl Oracle {
                 for change in self.states.iter_mut().flat_map(|state| &mut state.changes) {
                     change.is_concurrent |= change.unit == number;
                 }
-                let after = &mut reached[done | (1 << at)];
-                after.append(&mut self.states);
-                dedup(after);
+                reached[done | (1 << at)].extend(self.states.drain(..));
             }
         }
 
-        let states = reached.swap_remove(all);
+        let states = reached.swap_remove(all).states;
         if states.is_empty() {
             let (depth, violation) = violations.into_iter().max().expect("a reply has ended each order");
             let units: Vec<String> = units.iter().map(|concurrent| concurrent.unit.to_string()).collect();
@@ -378,12 +377,13 @@ impl Oracle {
 
     /// Returns the states in which a unit may have started, or `None` if there are too many.
     fn variants(&self, unit: &Unit, context: Context<'_>) -> Option<Vec<State>> {
-        let mut all = Vec::new();
+        let mut all = Distinct::default();
         for state in &self.states {
             let watched = unit.watch.iter().flat_map(|watch| &watch.keys);
             let mut variants = vec![state.clone()];
             for &key in unit.keys.iter().chain(watched) {
-                variants = variants.iter().flat_map(|it| it.variants(key, context.span, context.permits)).collect();
+                let permits = context.permits;
+                variants = variants.into_iter().flat_map(|it| it.variants(key, context.span, permits)).collect();
                 dedup(&mut variants);
                 if variants.len() > STATES_MAX {
                     return None;
@@ -395,13 +395,12 @@ impl Oracle {
                 variants.retain(|variant| !variant.splits_a_deadline(state, &unit.keys, context.permits));
             }
 
-            all.append(&mut variants);
-            dedup(&mut all);
-            if all.len() > STATES_MAX {
+            all.extend(variants);
+            if all.states.len() > STATES_MAX {
                 return None;
             }
         }
-        Some(all)
+        Some(all.states)
     }
 
     fn keep_matching(
@@ -521,7 +520,7 @@ impl Oracle {
                 is_replicated,
                 is_concurrent: false,
                 may_be_void: false,
-                before: part.to_vec(),
+                before: part.into(),
             });
         }
         state
@@ -557,25 +556,6 @@ fn is_same_reply(unit: &Unit, expected: &Value, actual: &Value) -> bool {
     // A client that has blocked already gets another error than a new one, or none.
     let has_failed = matches!((expected, actual), (Value::Error(_), Value::Error(_) | Value::Null));
     expected == actual || (unit.form == Form::Blocking && has_failed)
-}
-
-/// Keeps one of the states with the same entries and the same order of concurrent changes: the first of those in which
-/// the fewest connections have lost a write.
-fn dedup(states: &mut Vec<State>) {
-    for mut state in std::mem::take(states) {
-        let is_same =
-            |other: &State| other.entries == state.entries && other.concurrent_order() == state.concurrent_order();
-
-        let Some(kept) = states.iter_mut().find(|other| is_same(other)) else {
-            states.push(state);
-            continue;
-        };
-
-        if state.bereft.len() < kept.bereft.len() {
-            std::mem::swap(kept, &mut state);
-        }
-        kept.note_void_changes(&state);
-    }
 }
 
 #[cfg(test)]

@@ -209,7 +209,7 @@ impl Reference {
             ttl_ms => Some(Expiry::new(span, Duration::from_millis(ttl_ms as u64)).set_by(unit)),
         };
         let flags = self.core.replicator().flags_of(0, name.as_bytes());
-        Some(Rc::new(Entry { payload: payload.clone(), contents: self.take_contents(&name), flags, expiry }))
+        Some(Entry::new(payload.clone(), self.take_contents(&name), flags, expiry))
     }
 
     /// Deletes a key and returns its type and contents.

@@ -196,6 +196,14 @@ fn regression_seeds_pass() {
         (1364142, "the checker expects a recent file of a namespace that only checkpoints save"),
         (1393435, "a transaction runs up to a SCAN that a switchover refuses"),
         (1398324, "the checker expects no consumer from an XREADGROUP that is refused after it has blocked"),
+        (2000523, "the time limit tears a script that flushes, while it waits for other nodes"),
+        (2000531, "a replica reserves memory for a removal, and drops the key"),
+        (2001725, "KEYS lists only one of two keys with the same deadline"),
+        (2002222, "a peer's marker disconnects a client that has subscribed after its node returned"),
+        (2002736, "FLUSHDB overtakes an earlier write, if one other node owns every slot"),
+        (2003213, "an addition to a large stream evicts keys, and then does not fit"),
+        (2003404, "a write evicts keys although data leaves no room for it"),
+        (2003970, "a woken pop fails on a key of another type that was written later"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
@@ -205,6 +213,7 @@ fn regression_seeds_pass() {
             (Feature::WriteLog, 1_260_000),
             (Feature::LongOutages, 1_400_000),
             (Feature::Fragments, 1_406_000),
+            (Feature::ImpatientConsumers, 2_001_000),
         ];
         let newest = FEATURES.iter().filter(|(feature, _)| *feature >= Feature::Waiters);
         let newest = newest.map(|(feature, _)| (*feature, 1_500_000));
