@@ -384,8 +384,8 @@ impl Budget {
     /// Returns the urgency `what`, or `DeadSpace` if protected entries leave no room for a write of `bytes`. Eviction is
     /// then of no use, unless compaction shrinks them first.
     fn useful_urgency(&self, writer: NamespaceId, bytes: u64, what: ReclaimUrgency) -> ReclaimUrgency {
-        // The protected bytes leave out the unused ends of their segments.
-        let wanted = bytes.saturating_add((bytes / 2).min(self.stripes as u64 * 4 * PAGE as u64));
+        // The protected bytes leave out open and spare segments, and the heap pages that are charged ahead.
+        let wanted = bytes.saturating_add(bytes.min(self.stripes as u64 * 8 * PAGE as u64));
         let exceeds = |protected: u64, max: u64| protected > 0 && protected.saturating_add(wanted) > max;
 
         let all_protected = self.ids().map(|id| self.of(id).protected.load(Relaxed)).sum();
