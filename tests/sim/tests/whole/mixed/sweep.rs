@@ -204,6 +204,7 @@ fn regression_seeds_pass() {
         (2003213, "an addition to a large stream evicts keys, and then does not fit"),
         (2003404, "a write evicts keys although data leaves no room for it"),
         (2003970, "a woken pop fails on a key of another type that was written later"),
+        (2006224, "a woken pop and a transaction wait for each other, until the pop's hold expires"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
