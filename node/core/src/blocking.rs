@@ -629,16 +629,16 @@ impl Blocked {
                 drop(state);
                 return Waited::Pending(self);
             }
-            if let Some(end) = state.end.take() {
+
+            let has_timed_out = self.until.is_some_and(|until| until <= now);
+            let gives_up = has_timed_out && (!self.has_yielded || self.is_last_attempt);
+            if let Some(end) = state.end.take().or(gives_up.then_some(WaitEnd::TimedOut)) {
+                // The waiter is still in its queues, and no other thread may pop for it from now on.
+                state.is_busy = true;
                 drop(state);
                 return self.over(node, end);
             }
 
-            let has_timed_out = self.until.is_some_and(|until| until <= now);
-            if has_timed_out && (!self.has_yielded || self.is_last_attempt) {
-                drop(state);
-                return self.over(node, WaitEnd::TimedOut);
-            }
             if has_timed_out {
                 self.is_last_attempt = true;
                 self.until = Some(now + node.failure_timeout().gateway_retry());
@@ -668,6 +668,8 @@ impl Blocked {
 
     /// Builds the reply for the outcome `end` and records the request's stats.
     pub(crate) fn over(self, node: &Node, end: WaitEnd) -> Waited {
+        debug_assert!(!self.waiter.is_free(), "a waiter that has its outcome cannot be served");
+
         let origin = self.origin;
         let mut reply = ReplyBuffer::default();
         let mut is_refused = false;

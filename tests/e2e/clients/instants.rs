@@ -1,4 +1,4 @@
-//! A request over many keys sees one instant, although other workers of its node write meanwhile.
+//! A request takes effect at one instant, although other workers of its node write meanwhile.
 
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::*;
@@ -98,4 +98,34 @@ fn sort_patterns_see_whole_transactions() {
             }
         });
     }
+}
+
+#[test]
+fn pops_that_time_out_lose_no_element() {
+    let home = Home::new();
+    let node = Node::start(&home, "alone", &["--workers", "2"]);
+    let pushes = sized(1500, 15_000);
+
+    let is_over = AtomicBool::new(false);
+    let consume = || {
+        let mut consumer = RespClient::connect(&node.gateway);
+        let mut popped = 0;
+        while !is_over.load(Relaxed) {
+            popped += usize::from(consumer.request(&["BLPOP", "jobs", "0.001"]).contains("job"));
+        }
+        popped
+    };
+    let popped: usize = std::thread::scope(|scope| {
+        let consumers = [(); 8].map(|()| scope.spawn(consume));
+
+        let mut producer = RespClient::connect(&node.gateway);
+        for _ in 0..pushes {
+            producer.request(&["RPUSH", "jobs", "job"]);
+        }
+        is_over.store(true, Relaxed);
+        consumers.into_iter().map(|consumer| consumer.join().unwrap()).sum()
+    });
+
+    let left = RespClient::connect(&node.gateway).request(&["LLEN", "jobs"]);
+    assert_eq!(left, format!(":{}\r\n", pushes - popped));
 }
