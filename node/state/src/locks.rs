@@ -88,6 +88,10 @@ pub enum OnConflict {
     Fail,
     /// Waits in the queue. The claim must be empty, and its round may hold locks only on nodes with lower IDs.
     Queue,
+    /// Like `Queue`, for a round that starts again if it fails. It waits only briefly for a [`Holder::Turn`].
+    QueueInRound,
+    /// Like `Queue`, at the head of the queue. The claim must want only one lock.
+    QueueFirst,
     /// Overtakes the queue and waits for [`Holder::Brief`] claims, but fails if another kind is in the way.
     Overtake,
 }

@@ -20,6 +20,7 @@ use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::slot_of;
 use dcache_replication::reply_buffer::Checkpoint;
 use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::locks::OnConflict;
 use dcache_state::view::View;
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -34,6 +35,8 @@ pub(crate) type WaitedKey = (u16, Box<[u8]>);
 pub(crate) enum Occasion {
     /// A request has written the key. It is held for the remote waiters that this wakes.
     Write,
+    /// Like `Write`, but the request may have had its reply already. The hold precedes the requests that wait for the key.
+    LateWrite,
     /// The waiter at this position has registered. Older ones are skipped.
     Arrival(Arrival),
     /// The periodic scan, which also looks at the waiters that have a turn already.
@@ -57,9 +60,9 @@ enum Claimant {
 pub(super) enum Service {
     /// No data is reserved for it.
     Done,
-    /// It has just been notified of its turn.
+    /// The waiter has just been notified of its turn.
     Notified,
-    /// It has a turn, and has been or will be notified.
+    /// The waiter has a turn, and has been or will be notified.
     Expected,
 }
 
@@ -259,8 +262,10 @@ impl Node {
             }
         }
 
-        if needs_hold && occasion == Occasion::Write {
-            self.hold_key(view, worker, key, end);
+        match occasion {
+            Occasion::Write if needs_hold => self.hold_key(view, worker, key, end, OnConflict::Queue),
+            Occasion::LateWrite if needs_hold => self.hold_key(view, worker, key, end, OnConflict::QueueFirst),
+            _ => {}
         }
         self.blocking.release_hold(key);
     }

@@ -6,7 +6,8 @@
 //! pass the hold, and the waiters' queue keeps them in order.
 //!
 //! Requests that were already waiting for the lock run before the hold. They overlap the write that woke the waiter, and
-//! a busy queue would otherwise take one element per round trip.
+//! a busy queue would otherwise take one element per round trip. That does not hold after another node's round, whose client
+//! may have sent them after its reply.
 //!
 //! Several waiters are notified of their turns at once, and their requests arrive in any order. One that is early is
 //! parked in the hold until it is first, so a push of many elements costs one round trip and not one for each.
@@ -183,7 +184,7 @@ impl Waiters {
 
 impl Node {
     /// Holds a key for its waiters before `end`. Does nothing if the key's partition is draining.
-    pub(super) fn hold_key(&self, view: &View, worker: usize, key: &WaitedKey, end: Arrival) {
+    pub(super) fn hold_key(&self, view: &View, worker: usize, key: &WaitedKey, end: Arrival, on_conflict: OnConflict) {
         let mut queues = self.blocking.queues.lock();
         let Some(turns) = queues.turns(key) else { return };
         if let Some(hold) = &mut turns.hold {
@@ -192,7 +193,7 @@ impl Node {
         }
 
         let mut claim = self.locks.claim(worker, Holder::Turn);
-        if let Grant::Denied(_) = claim.acquire(&[self.lock_on(view, key.0, &key.1, false)], OnConflict::Queue) {
+        if let Grant::Denied(_) = claim.acquire(&[self.lock_on(view, key.0, &key.1, false)], on_conflict) {
             return;
         }
 

@@ -3,7 +3,7 @@
 use super::calls::{Calls, ParsedCall, REPLY_BYTES_MAX, put_reply, state_of};
 use super::scripts::ScriptCall;
 use super::tasks::{RoundContext, Task};
-use crate::blocking::WaitedKey;
+use crate::blocking::{Occasion, WaitedKey};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode, run_beyond_reply_limit};
 use crate::isolation::{after_partial_run, check_pin_fence, is_refusal};
@@ -59,6 +59,8 @@ pub(crate) struct Participant {
     now_ms: Option<u64>,
     /// Whether the coordinator chose that time after this participant had its locks.
     has_locked_first: bool,
+    /// Whether the coordinator is another node, which may reply to its client before this participant has ended.
+    pub is_remote: bool,
     /// The log entries on which the results so far depend.
     pub commit_waits: Vec<CommitWait>,
     /// Whether the participant still had all its partitions when it ended. A switchover may follow at once.
@@ -81,6 +83,7 @@ impl Participant {
             counted: Vec::new(),
             now_ms: None,
             has_locked_first: false,
+            is_remote: false,
             commit_waits: Vec::new(),
             has_ended_intact: false,
         }
@@ -282,7 +285,7 @@ impl Participant {
                 return Ok(Some(self.defer(cx, calls, header, cut)));
             }
             Locking::Try => OnConflict::Fail,
-            Locking::Ordered => OnConflict::Queue,
+            Locking::Ordered => OnConflict::QueueInRound,
             Locking::Overtake => OnConflict::Overtake,
         };
 
@@ -588,7 +591,8 @@ impl Participant {
 
         if !self.ready.is_empty() {
             let _key_guard = node.locks.act_for(cx.thread, &self.claim);
-            node.wake_blocked(cx.view, cx.thread, &mut self.ready);
+            let occasion = if self.is_remote { Occasion::LateWrite } else { Occasion::Write };
+            node.serve_waiters(cx.view, cx.thread, std::mem::take(&mut self.ready), occasion);
         }
 
         self.has_ended_intact = self.is_intact(node);

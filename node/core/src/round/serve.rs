@@ -267,6 +267,7 @@ impl RemoteParticipant {
     fn new(cx: &RoundContext<'_>, step: &Step<'_>) -> Box<RemoteParticipant> {
         let is_brief = matches!(step.locking, Locking::Try | Locking::Prefix);
         let mut participant = Participant::new(cx, if is_brief { Holder::Brief } else { Holder::Round });
+        participant.is_remote = true;
         // The coordinator may retry after this node fails, so a new primary must be able to undo its changes.
         if step.timing == Timing::Tentative {
             let logged = participant.log_as(cx, step.id, step.deciders.anchor());

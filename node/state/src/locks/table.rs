@@ -25,6 +25,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Time by which a local request may have read the clock before it asked for its locks.
 const CLOCK_MARGIN: Duration = Duration::from_secs(1);
 
+/// Time for which a round waits behind a [`Holder::Turn`]. The waiter may need a lock that the round has on another node.
+const TURN_TIMEOUT: Duration = Duration::from_millis(20);
+
 const ALL_SLOTS: RangeInclusive<u16> = 0..=SLOTS - 1;
 
 /// Capacity that an unused queue or claim keeps allocated.
@@ -51,6 +54,10 @@ struct ClaimState {
     passes_turns: bool,
     /// Whether the request writes only after it has committed.
     defers_writes: bool,
+    /// Whether the claim waits with [`OnConflict::QueueInRound`].
+    yields_to_turns: bool,
+    /// Time of the sweep that first found it behind a turn.
+    met_turn_at: Option<Duration>,
     /// Time of the last sweep before the claim first asked for locks.
     since: Duration,
     grant: Grant,
@@ -237,10 +244,13 @@ impl Table {
 
         let result = match (wanted.iter().try_for_each(|lock| self.try_hold(id, *lock)), on_conflict) {
             (Err(_), OnConflict::Overtake) => wanted.iter().try_for_each(|lock| self.overtake(id, *lock)),
-            (Err(_), OnConflict::Queue) => self.enqueue(id, wanted),
+            (Err(_), OnConflict::Queue | OnConflict::QueueInRound) => self.enqueue(id, wanted, false),
+            (Err(_), OnConflict::QueueFirst) => self.enqueue(id, wanted, true),
             (result, _) => result,
         };
         let claim = &mut self.claims[id as usize];
+        claim.yields_to_turns = on_conflict == OnConflict::QueueInRound;
+        claim.met_turn_at = None;
         claim.grant = if claim.wanted.is_empty() { Grant::Granted } else { Grant::Waiting };
         if let Err(denial) = result {
             self.deny(id, denial);
@@ -248,12 +258,12 @@ impl Table {
         self.grant(id)
     }
 
-    fn enqueue(&mut self, id: u32, wanted: &[Lock]) -> Result<(), Denial> {
+    fn enqueue(&mut self, id: u32, wanted: &[Lock], is_first: bool) -> Result<(), Denial> {
         self.drop_held(id);
 
         // The claims in the queue may be waiting for a turn, which in turn waits for this claim.
         let overtakes = self.claims[id as usize].passes_turns && wanted.iter().any(|lock| self.has_turn(lock.slot));
-        let stage = if overtakes { Stage::Overtaking } else { Stage::Queued };
+        let stage = if overtakes || is_first { Stage::Overtaking } else { Stage::Queued };
 
         for lock in wanted {
             if let Some(text) = self.blocker(id, *lock).and_then(|blocker| blocker.busy) {
@@ -266,7 +276,7 @@ impl Table {
             self.insert(id, *lock, stage);
         }
 
-        if overtakes {
+        if stage == Stage::Overtaking {
             self.grant_if_free(id);
         }
         Ok(())
@@ -342,6 +352,8 @@ impl Table {
         }
 
         for id in 1..self.claims.len() as u32 {
+            self.yield_to_turns(id, now);
+
             let claim = &self.claims[id as usize];
             let Some(waiter) = claim.waiter.as_ref().filter(|waiter| now >= waiter.deadline || !overdue.is_empty())
             else {
@@ -355,6 +367,19 @@ impl Table {
             } else if now >= waiter.deadline && !(waiter.outlasts_scripts && is_behind_script()) {
                 self.deny(id, Denial::TimedOut);
             }
+        }
+    }
+
+    /// Denies a round's claim if it has waited behind a turn for too long.
+    fn yield_to_turns(&mut self, id: u32, now: Duration) {
+        let claim = &self.claims[id as usize];
+        let is_behind_turn = |lock: &Lock| self.blockers(id, *lock).any(|blocker| blocker.holder == Holder::Turn);
+        if !claim.yields_to_turns || !claim.wanted.iter().any(is_behind_turn) {
+            return;
+        }
+
+        if now >= *self.claims[id as usize].met_turn_at.get_or_insert(now) + TURN_TIMEOUT {
+            self.deny(id, Denial::Conflict);
         }
     }
 

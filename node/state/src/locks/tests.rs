@@ -303,3 +303,33 @@ fn thin_claims_exclude_all_other_threads() {
     assert!(!locks.are_used() && !locks.are_used_in(1));
     assert_eq!(counter.into_inner(), 4 * INCREMENTS);
 }
+
+#[test]
+fn turn_can_precede_waiting_claims() {
+    let locks = locks();
+    let writer = queued(&locks, Holder::Round, &[write(1, 1)]);
+    let later = queued(&locks, Holder::Brief, &[write(1, 1)]);
+
+    let mut turn = locks.claim(0, Holder::Turn);
+    assert_eq!(turn.acquire(&[write(1, 1)], OnConflict::QueueFirst), Grant::Waiting);
+    drop(writer);
+    assert_eq!((turn.grant(), later.grant()), (Grant::Granted, Grant::Waiting));
+
+    drop(turn);
+    assert_eq!(later.grant(), Grant::Granted);
+}
+
+#[test]
+fn only_rounds_give_up_behind_a_turn() {
+    let locks = locks();
+    let _turn = queued(&locks, Holder::Turn, &[write(1, 1)]);
+    let command = queued(&locks, Holder::Brief, &[write(1, 1)]);
+    let mut round = locks.claim(0, Holder::Round);
+    round.acquire(&[write(1, 1)], OnConflict::QueueInRound);
+
+    locks.sweep(Duration::from_millis(100), &[]);
+    assert_eq!(round.grant(), Grant::Waiting);
+
+    locks.sweep(Duration::from_millis(120), &[]);
+    assert_eq!((round.grant(), command.grant()), (Grant::Denied(Denial::Conflict), Grant::Waiting));
+}

@@ -205,6 +205,7 @@ fn regression_seeds_pass() {
         (2003404, "a write evicts keys although data leaves no room for it"),
         (2003970, "a woken pop fails on a key of another type that was written later"),
         (2006224, "a woken pop and a transaction wait for each other, until the pop's hold expires"),
+        (2007200, "a blocked move and a script wait for each other, until the move's hold expires"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [

@@ -78,7 +78,8 @@ impl Driver {
         let mut blocked = Vec::new();
         for waiter in waiters {
             let arrival = Span { end: waiter.span.end.min(waiter.span.start + BLOCKED_AFTER), ..waiter.span };
-            let has_failed = matches!(waiter.outcome, Outcome::Replied(Value::Error(_))) && arrival == waiter.span;
+            let has_blocked = waiter.span.end >= waiter.span.start + BLOCKED_AFTER;
+            let has_failed = matches!(waiter.outcome, Outcome::Replied(Value::Error(_))) && !has_blocked;
 
             if has_failed {
                 self.check_finished(&waiter)?;
