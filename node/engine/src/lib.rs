@@ -724,7 +724,7 @@ impl Engine {
     }
 
     /// Like [`Engine::count`], for one instant. Stops all writes meanwhile.
-    pub fn count_at_once(&self, database: u16) -> u64 {
+    pub fn count_atomically(&self, database: u16) -> u64 {
         let stripes: Vec<_> = self.stripes.iter().map(|stripe| stripe.lock()).collect();
         stripes.iter().map(|stripe| stripe.items(database).0).sum()
     }

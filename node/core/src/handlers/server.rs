@@ -13,7 +13,7 @@ use dcache_protocol::{REDIS_VERSION, Slot, VERSION};
 pub fn dbsize(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let count = match has_limits(context) {
         true => key::count_shown(&context.keys()),
-        false if context.view.owns_everything() => context.node.engine().count_at_once(context.database),
+        false if context.view.owns_everything() => context.node.engine().count_atomically(context.database),
         false => served_keys(context, context.database),
     };
     context.reply.integer(i64::try_from(count).unwrap_or(i64::MAX));

@@ -366,7 +366,7 @@ fn keys_on_several_nodes_are_tried_in_order() {
 }
 
 #[test]
-fn key_of_another_type_does_not_fail_a_woken_pop() {
+fn woken_pop_skips_keys_of_another_type() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let [first, second] = [1, 2].map(|node| key_of(node, 3, 0));

@@ -1,4 +1,4 @@
-//! Merges the states that no reply and no failure can tell apart.
+//! Merges the states that no reply and no failure can distinguish.
 
 use super::model::{State, hash_of};
 use std::collections::HashMap;
