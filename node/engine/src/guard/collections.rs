@@ -375,7 +375,7 @@ impl Guard<'_> {
 
     /// Replays operations that the primary applied to a collection. Does nothing if the key does not hold a collection.
     pub fn repeat(&mut self, database: u16, key: &[u8], ops: &[u8], now_ms: u64) -> Result<(), Refused> {
-        // A replica reserves what its primary did. With more, it would lose keys that fit there.
+        // The operations are known to fit. Reserving for bucket splits as well could evict the collection itself.
         let added = crate::ops_in(ops).filter_map(|op| op.added_bytes());
         let reserve = added.map(|bytes| bytes + ELEMENT_OVERHEAD).sum();
 
@@ -417,7 +417,11 @@ impl Guard<'_> {
         }
 
         let namespace = self.stripe.namespace_of(found.word);
-        let edited = self.edit((database, key), kind, namespace, None, reserve, now_ms, |edit| {
+        if reserve > 0 && self.stripe.handle_at(&found).is_some() {
+            self.reserve_heap(namespace, reserve as u64, now_ms)?;
+        }
+
+        let edited = self.edit((database, key), kind, namespace, None, 0, now_ms, |edit| {
             // The reservation has evicted this very key. The operations alone would create a part of its value.
             if edit.is_new {
                 return;
