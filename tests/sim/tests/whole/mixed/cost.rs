@@ -14,7 +14,7 @@ const MESSAGES_PER_NODE: u64 = 10;
 
 /// The bytes and the arguments of a pipeline that may cost as much as one command. A connection reads a longer one in
 /// several batches.
-const BATCH_BYTES: usize = 256 << 10;
+const BATCH_BYTES: usize = 64 << 10;
 const BATCH_ARGS: usize = 4096;
 
 /// The number of commands in a long pipeline.

@@ -6,7 +6,7 @@
 use super::driver::{Checked, Client, Driver};
 use super::features::Feature;
 use super::model::Span;
-use super::unit::{Outcome, Unit};
+use super::unit::{KeyId, Outcome, Unit};
 use super::workload::LONG_BLOCK_TIMEOUT;
 use crate::net::now;
 use dcache_protocol::resp::value::Value;
@@ -111,7 +111,7 @@ impl Driver {
             match self.oracle.finds_data(waiter.unit, context) {
                 Some(true) => {
                     let waiter = blocked.remove(at);
-                    if self.may_overtake_move(&waiter, blocked, later) {
+                    if self.may_overtake_move(&waiter, blocked, later) || self.may_overtake_pop(&waiter, span, later) {
                         self.oracle.give_up();
                     }
                     self.check_finished(&Finished { span, ..waiter })?;
@@ -144,6 +144,21 @@ impl Driver {
 
         let mut early = later.iter().filter(|write| write.span.start <= waiter.span.end);
         early.any(|write| uses_destination_only(write.unit) || meets_next(write.unit))
+    }
+
+    /// Returns whether `waiter` is a pop, and one of the `later` units may have filled an earlier key of it in the few round
+    /// trips after the write that woke it at `woken` ("Blocking commands" in `clients.md`).
+    fn may_overtake_pop(&self, waiter: &Finished<'_>, woken: Span, later: &[Finished<'_>]) -> bool {
+        let is_pop = waiter.unit.commands[0][0].contains("POP") && waiter.unit.keys.len() > 1;
+        let is_prompt = waiter.span.end < woken.end + BLOCKED_AFTER;
+        let Outcome::Replied(Value::Array(reply)) = &waiter.outcome else { return false };
+
+        let is_popped = |key: &KeyId| reply[0].as_bytes() == Some(self.workload.keys[*key].name.as_bytes());
+        let mut early = later.iter().filter(|write| write.span.start <= waiter.span.end && write.unit.writes());
+        let was_empty = |key: &KeyId| self.oracle.contents(*key) == Some(Value::Null);
+        let is_filled_later = early.any(|write| write.unit.keys.iter().any(|key| is_popped(key) && was_empty(key)));
+
+        self.world.layout.nodes > 1 && is_pop && is_prompt && is_filled_later
     }
 
     fn check_finished(&mut self, Finished { client, unit, outcome, span }: &Finished<'_>) -> Checked {
