@@ -171,6 +171,16 @@ impl Reference {
             return true;
         }
 
+        // A page of a scan may end at any slot, such as one that is locked or is changing its primary.
+        if unit.form == Form::Command
+            && unit.commands[0][0] == "SCAN"
+            && let Some([Value::Bulk(cursor), Value::Array(page)]) = actual.as_slice()
+            && let Some([_, Value::Array(keys)]) = expected.as_slice()
+            && cursor != b"0"
+        {
+            return page.iter().all(|key| keys.contains(key));
+        }
+
         let (expected, expected_times) = self.normalized(unit, expected.clone());
         let (actual, actual_times) = self.normalized(unit, actual.clone());
         let mut times = expected_times.into_iter().zip(actual_times);
