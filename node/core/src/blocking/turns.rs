@@ -10,7 +10,7 @@
 //! may have sent them after its reply.
 //!
 //! Several waiters are notified of their turns at once, and their requests arrive in any order. One that is early is
-//! parked in the hold until it is first, so a push of many elements costs one round trip and not one for each.
+//! parked in the hold until it is first, so a push of many elements does not cost a round trip for each.
 
 use super::{Arrival, KeyQueues, Requester, WaitedKey, WaiterRef, Waiters};
 use crate::node::Node;

@@ -1,7 +1,7 @@
 //! Blocking commands on keys that other nodes own.
 //!
-//! An *attempt* asks the owners for data. An owner always replies at once, so a request never blocks on a peer
-//! connection, and an element is only popped for a client that was still connected one round trip earlier. An owner
+//! An *attempt* asks the owners for data. An owner waits only for locks and for older waiters, never for data, so an
+//! element is only popped for a client that was still connected when the attempt began. An owner
 //! without data registers the client as a waiter ([`crate::blocking`]). The client blocks if all have done so, and makes
 //! another attempt if an owner signals its turn, if slots move, or if an owner was unreachable.
 //!

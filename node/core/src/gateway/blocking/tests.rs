@@ -571,7 +571,7 @@ fn blocked_client_follows_slot_move() {
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     pusher.run(&format!("RPUSH {key} a b c"));
     let mut received = Vec::new();
-    // Each waiter is notified only after the previous one has retried.
+    // The clients retry one at a time here, so one that is early must try again.
     for _ in 0..3 {
         cluster.exchange_interests();
         received.extend(clients.iter_mut().map(Caller::received).filter(|received| !received.is_empty()));
