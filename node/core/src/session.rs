@@ -51,6 +51,7 @@ use crate::script::LuaVm;
 use crate::session::batch::{Batch, NextInBatch};
 use dcache_commands::{self as command};
 use dcache_engine::TagHash;
+use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::reply::Reply;
@@ -340,6 +341,25 @@ impl Session {
         stats.bytes_out.add(output.len().saturating_sub(written) as u64);
 
         Advance { consumed: cursor.consumed, step, commit_waits, held }
+    }
+
+    /// Replies `-OOM` to the incomplete request at the start of `input`, if it would store an argument whose length
+    /// `fits` rejects. Returns `true` in that case; [`Session::advance`] then skips the request as it arrives. Call it
+    /// only after [`Step::NeedInput`].
+    #[cold]
+    pub fn refuse_unless(&mut self, input: &[u8], out: &mut Vec<u8>, fits: impl FnOnce(usize) -> bool) -> bool {
+        let Some(command) = self.batch.discard_unless(&self.node, input, fits) else { return false };
+
+        let start = out.len();
+        Reply::new(out, self.state.context.version).error(&WireError::OutOfMemory);
+        self.node.record_error(self.worker, &out[start..], Some(command), Some(&self.client));
+        if self.state.replies.is_silent() {
+            out.truncate(start);
+        }
+
+        self.state.note_refused(command);
+        self.state.replies = self.state.replies.after_request();
+        true
     }
 
     /// Reports input that is not valid RESP. The connection must then close.

@@ -198,6 +198,30 @@ fn value_larger_than_buffer_budget_round_trips() {
 }
 
 #[test]
+fn value_that_cannot_fit_evicts_nothing() {
+    let home = Home::busy();
+    let node = Node::start(&home, "n1", &["--memory", "32MiB"]);
+    let mut client = RespClient::connect(&node.gateway);
+    let small = "s".repeat(20_000);
+    for number in 0..1100 {
+        assert_eq!(client.request(&["SET", &format!("cached:{number}"), &small]), "+OK\r\n");
+    }
+    let keys = client.request(&["DBSIZE"]);
+
+    for mib in [20, 60] {
+        let reply = client.request(&["SET", "large", &"x".repeat(mib << 20), "EX", "100"]);
+        assert!(reply.starts_with("-OOM"), "{mib} MiB: {reply}");
+        assert_eq!(client.request(&["DBSIZE"]), keys, "{mib} MiB");
+    }
+
+    assert_eq!(client.request(&["MULTI"]), "+OK\r\n");
+    assert_eq!(client.request(&["DEL", "cached:0"]), "+QUEUED\r\n");
+    assert!(client.request(&["RPUSH", "list", "a", &"x".repeat(20 << 20), "b"]).starts_with("-OOM"));
+    assert!(client.request(&["EXEC"]).starts_with("-EXECABORT"));
+    assert_eq!(client.request(&["DBSIZE"]), keys);
+}
+
+#[test]
 fn large_request_buffers_are_returned_to_the_os() {
     let home = Home::busy();
     let node = Node::start(&home, "n1", &["--memory", "256MiB"]);

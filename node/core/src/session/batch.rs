@@ -139,6 +139,24 @@ impl Batch {
         self.next -= 1;
     }
 
+    /// Discards the incomplete request at the start of `input`, and returns its command, if that command stores data and
+    /// `fits` rejects the length of the argument that is arriving.
+    pub fn discard_unless(
+        &mut self,
+        node: &Node,
+        input: &[u8],
+        fits: impl FnOnce(usize) -> bool,
+    ) -> Option<&'static Command> {
+        let (name, length) = self.parser.arriving(input)?;
+        let command = if self.follows_renames { node.config.renames.lookup(name) } else { command::lookup(name) }?;
+        if !command.may_allocate() || fits(length) {
+            return None;
+        }
+
+        self.parser.discard();
+        Some(command)
+    }
+
     /// Advances to the next request. `input` must start at the client's first unconsumed byte.
     #[inline]
     pub fn next(&mut self, node: &Node, database: u16, input: &[u8]) -> NextInBatch {

@@ -591,6 +591,7 @@ impl Connection {
             self.worker.flush_replication();
 
             match advance.step {
+                Step::NeedInput { wanted } if wanted > LARGE_BYTES && self.refuse_oversized(&input[consumed..]) => {}
                 Step::NeedInput { wanted } => {
                     self.input_needed = input.len() - consumed + wanted;
                     return (consumed, NextWait::Read);

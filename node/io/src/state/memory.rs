@@ -80,6 +80,23 @@ const TRIM_TIME_PART: u32 = 8;
 /// Time after the last such trim for which the allocator keeps little free memory.
 const SCARCITY_DURATION: Duration = Duration::from_secs(5);
 
+/// Number of buffers that can hold a value on one node of a cluster: the request, its forwarded copy or log entry, and
+/// the link's queue.
+const COPIES_IN_CLUSTER: u64 = 3;
+
+/// Returns `false` if the buffers for a value of `bytes` would evict entries, and still leave too little to store it.
+pub fn may_receive(core: &Node, bytes: u64) -> bool {
+    let (engine, limit) = core.memory();
+    let view = core.view();
+    let is_alone = view.owns_everything() && !view.has_replicas();
+
+    let buffered = if is_alone { bytes } else { bytes * COPIES_IN_CLUSTER };
+    let left = limit - buffered.min(burst_max(buffered, limit));
+
+    // A value also needs a margin, into which the engine copies entries.
+    engine <= left || bytes + limit / 16 <= left
+}
+
 /// Makes the node evict entries whenever transactions, scripts and other client state need their memory.
 pub fn make_room_on_demand(shared: &Arc<Shared>) {
     let weak = Arc::downgrade(shared);

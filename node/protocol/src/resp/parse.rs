@@ -110,7 +110,7 @@ pub enum Progress {
         /// The request's length in bytes.
         consumed: usize,
     },
-    /// An empty request (a blank line, `*0` or `*-1`), which must be skipped without a reply.
+    /// An empty request (a blank line, `*0` or `*-1`) or part of a discarded one, which must be skipped without a reply.
     Empty {
         /// The number of bytes to skip.
         consumed: usize,
@@ -198,6 +198,8 @@ enum Phase {
     BulkHeader { remaining: usize },
     /// At the contents of a bulk string.
     BulkBytes { remaining: usize, length: usize },
+    /// Inside a discarded request, with `bytes` to skip before its `remaining` arguments.
+    Discarding { remaining: usize, bytes: usize },
 }
 
 /// The number of ranges for which capacity is retained between requests. Any excess from a larger request is released.
@@ -314,6 +316,24 @@ impl Parser {
         self.last()
     }
 
+    /// Returns the command name of an incomplete request, and the declared length of the argument that is arriving.
+    /// `input` must start at that request.
+    pub fn arriving<'a>(&self, input: &'a [u8]) -> Option<(&'a [u8], usize)> {
+        let Phase::BulkBytes { length, .. } = self.phase else { return None };
+        let name = self.ranges.get(self.first)?;
+
+        Some((&input[name.start as usize..name.end as usize], length))
+    }
+
+    /// Discards the request that [`Parser::arriving`] has reported. Later calls return its bytes, from the first one on,
+    /// as [`Progress::Empty`], so the caller need not buffer them.
+    pub fn discard(&mut self) {
+        let Phase::BulkBytes { remaining, length } = self.phase else { unreachable!("an argument is arriving") };
+
+        self.ranges.truncate(self.first);
+        self.phase = Phase::Discarding { remaining: remaining - 1, bytes: self.position + length + 2 };
+    }
+
     /// Returns the number of retained arguments, including those of an incomplete request.
     pub fn args_kept(&self) -> usize {
         self.ranges.len()
@@ -392,6 +412,7 @@ impl Parser {
                     (remaining, length)
                 }
                 Phase::BulkBytes { remaining, length } => (remaining, length),
+                Phase::Discarding { remaining, bytes } => return self.skip(input, remaining, bytes),
                 // Unreachable: `parse_more` leaves `Start` before calling this function, and the last argument returns
                 // below.
                 Phase::Start => return Ok(Progress::Incomplete { wanted: 1 }),
@@ -413,6 +434,28 @@ impl Parser {
             }
             self.phase = Phase::BulkHeader { remaining: remaining - 1 };
         }
+    }
+
+    /// Skips as much of a discarded request's current argument as has arrived.
+    #[cold]
+    fn skip(&mut self, input: &[u8], mut remaining: usize, mut bytes: usize) -> Result<Progress, ProtocolError> {
+        if bytes == 0 {
+            let Some(length) = self.bulk_header(input)? else { return Ok(Progress::Incomplete { wanted: 1 }) };
+            remaining -= 1;
+            bytes = self.position + length + 2;
+        }
+        if input.is_empty() {
+            return Ok(Progress::Incomplete { wanted: 1 });
+        }
+
+        self.position = bytes.min(input.len());
+        bytes -= self.position;
+
+        let progress = self.complete(|consumed| Progress::Empty { consumed });
+        if remaining > 0 || bytes > 0 {
+            self.phase = Phase::Discarding { remaining, bytes };
+        }
+        Ok(progress)
     }
 
     /// Consumes the bulk header at `position` and returns its declared length, or `None` if the header is incomplete.

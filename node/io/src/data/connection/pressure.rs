@@ -4,6 +4,7 @@
 
 use super::{Connection, NextWait};
 use crate::state::buffers::Need;
+use crate::state::memory::may_receive;
 use dcache_core::session::{LARGE_BYTES, ReplySize};
 use std::io;
 use tokio::time::Instant;
@@ -82,6 +83,14 @@ impl Connection {
             ReplySize::Unknown | ReplySize::Large => self.account.may_grow(Need::LargeReply),
             ReplySize::Huge => self.account.may_grow(Need::HugeReply),
         }
+    }
+
+    /// Refuses the incomplete request at the start of `input` if its buffer would evict entries in vain. Returns `true`
+    /// in that case.
+    #[cold]
+    pub(super) fn refuse_oversized(&mut self, input: &[u8]) -> bool {
+        let out = self.outbox.tail(&self.worker.spares);
+        self.session.refuse_unless(input, out, |length| may_receive(&self.shared.core, length as u64))
     }
 
     /// Returns `true` if a blocked client has sent more than can be buffered. It must then be disconnected: the end of

@@ -283,3 +283,31 @@ proptest! {
         prop_assert_eq!(feed(Limits::default(), &bytes, &every), whole(&bytes));
     }
 }
+
+#[test]
+fn discarded_request_is_skipped_in_any_chunks() {
+    let input = b"*5\r\n$3\r\nSET\r\n$1\r\nk\r\n$10\r\n*1\r\n$1\r\nab\r\n$0\r\n\r\n$2\r\nNX\r\n*1\r\n$4\r\nPING\r\n";
+    let header_end = 25;
+
+    for chunk in 1..input.len() {
+        let mut parser = Parser::new(Limits::default());
+        assert_eq!(parser.parse(&input[..header_end]), Ok(Progress::Incomplete { wanted: 12 }));
+        assert_eq!(parser.arriving(input), Some((&b"SET"[..], 10)));
+        parser.discard();
+
+        let mut start = 0;
+        let mut end = header_end;
+        loop {
+            match parser.parse(&input[start..end]).unwrap() {
+                Progress::Empty { consumed } => start += consumed,
+                Progress::Incomplete { .. } => {
+                    assert!(end < input.len(), "the next request is complete");
+                    end = input.len().min(end + chunk);
+                }
+                Progress::Request { .. } => break,
+            }
+        }
+
+        assert_eq!(parser.args(&input[start..]).iter().collect::<Vec<_>>(), [b"PING"]);
+    }
+}
