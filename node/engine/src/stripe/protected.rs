@@ -242,8 +242,8 @@ impl Stripe {
         let bytes = match () {
             () if !is_on || (own.items == 0 && protection.heap_bytes == 0) => 0,
             () if own.items == stats.items => *run_bytes,
-            // Whole pages keep most writes away from the shared counters.
-            () => (own.bytes + protection.heap_bytes) / PAGE as u64 * PAGE as u64,
+            // Whole pages keep most writes away from the shared counters. Zero would mean that nothing is protected.
+            () => ((own.bytes + protection.heap_bytes) / PAGE as u64 * PAGE as u64).max(1),
         };
         if std::mem::replace(&mut protection.bytes, bytes) != bytes {
             self.budget.set_protected(namespace, self.number, bytes);
