@@ -16,6 +16,7 @@ use dcache_protocol::namespace::{DATABASES, Relocated};
 use dcache_protocol::resp::parse::Args;
 use dcache_state::locks::{Claim, Denial, Grant, Holder, KeyGuard, Lock, OnConflict};
 use dcache_state::view::View;
+use std::ops::Range;
 
 /// The result of requesting access to a request's keys.
 pub(crate) enum Admission<'a> {
@@ -80,6 +81,16 @@ pub(crate) fn after_partial_run(error: &WireError) -> WireError {
     WireError::Other(format!("{error} Part of the request may have run."))
 }
 
+/// Returns the slots that a command locks whole, besides its keys.
+fn locked_slots(view: &View, command: &'static Command, args: Args<'_>, database: u16) -> Range<u16> {
+    match route::implied_slot(command, database) {
+        Some(slot) => slot.number()..slot.number() + 1,
+        None if command.lists_keys() && !isolates_listings(view) => 0..0,
+        None if command.uses_all_slots() => 0..SLOTS,
+        None => route::pattern_slots(view, command, args, database),
+    }
+}
+
 impl Node {
     /// Returns the lock on a key. It covers the same name in every database, as `MOVE` and `COPY` need.
     #[inline]
@@ -95,12 +106,7 @@ impl Node {
         args: Args<'a>,
         database: u16,
     ) -> impl Iterator<Item = Lock> + 'a {
-        let slots = match route::implied_slot(command, database) {
-            Some(slot) => slot.number()..slot.number() + 1,
-            None if command.lists_keys() && !isolates_listings(view) => 0..0,
-            None if command.uses_all_slots() => 0..SLOTS,
-            None => route::pattern_slots(view, command, args, database),
-        };
+        let slots = locked_slots(view, command, args, database);
         let is_shared = command.lists_keys() || command.internal_flags.has(InternalFlags::BY_PATTERN);
         let slots = slots.map(move |slot| Lock { is_shared, ..Lock::on_slot(slot) });
         let keys = keys_of(command, args).map(move |key| self.lock_on(view, database, key, command.is_read()));
@@ -135,6 +141,9 @@ impl Node {
             return Some(key_guard);
         }
         drop(key_guard);
+        if let Some(key_guard) = self.locks.enter_whole(thread, false) {
+            return Some(key_guard);
+        }
 
         let mut claim = self.locks.claim(thread, Holder::Brief);
         let grant = claim.acquire(&all().collect::<Vec<_>>(), OnConflict::Fail);
@@ -169,6 +178,12 @@ impl Node {
         if !needs_claim
             && let Some(key_guard) = self.enter(view, thread, command, args, database)
             && !is_recorded_flush()
+        {
+            return Admission::Now(key_guard);
+        }
+
+        if locked_slots(view, command, args, database) == (0..SLOTS)
+            && let Some(key_guard) = self.locks.enter_whole(thread, !command.is_write())
         {
             return Admission::Now(key_guard);
         }

@@ -11,6 +11,7 @@
 //! A short request on one free slot takes a *thin* claim, which is a single word (`locks/counts.rs`) and does not use
 //! the table. It is *inflated* into an ordinary claim if another request has to wait for it, or if it needs a second slot.
 //! A request that writes to a few free slots takes one for each (`locks/thin_set.rs`).
+//! A listing or flush on a node without claims takes a *whole* claim, which is one flag until it is inflated likewise.
 
 mod counts;
 mod table;
@@ -303,7 +304,8 @@ impl Locks {
     /// Returns whether an announced command with `lock` may run on the thread that made the announcement.
     fn admits_command(&self, own: &Announcement, lock: Lock) -> bool {
         let id = own.claim.load(Relaxed);
-        if id == Thin::id_in(lock.slot) || (id == SET_ID && own.thin_set.contains(lock.slot)) {
+        let is_thin_holder = id == Thin::id_in(lock.slot) || (id == SET_ID && own.thin_set.contains(lock.slot));
+        if is_thin_holder || self.counts.whole() == Some(id) {
             return true;
         }
 
@@ -349,6 +351,15 @@ impl Locks {
         let mut key_guard = self.act_for(thread, &claim);
         key_guard._holding = Holding::Claim(claim);
         key_guard
+    }
+
+    /// Takes every slot without queueing in each, and waits for announced commands. Returns `None` if the node has
+    /// another claim or refuses new ones.
+    pub fn enter_whole(&self, thread: usize, is_shared: bool) -> Option<KeyGuard<'_>> {
+        let mut claim = self.claim(thread, Holder::Brief);
+        let is_granted = self.table.lock().try_whole(&mut claim.id, is_shared);
+
+        is_granted.then(|| self.enter_claimed(thread, claim))
     }
 
     /// Waits for the commands that other threads may have started before a claim was granted. The calling thread must

@@ -1,4 +1,4 @@
-//! The part of the locks that threads use without a mutex: one word for each slot, and two flags.
+//! The part of the locks that threads use without a mutex: one word for each slot, and a few flags.
 //!
 //! ```text
 //! 0                          the slot is free
@@ -38,6 +38,8 @@ struct Flags {
     activity: AtomicU8,
     /// Whether some slots refuse new claims, which only the table can check.
     bars_thin: AtomicBool,
+    /// The number of the whole claim, or 0.
+    whole: AtomicU32,
     /// Time of the last sweep.
     swept_seconds: AtomicU32,
 }
@@ -96,7 +98,29 @@ impl Counts {
 
     #[inline]
     pub fn is_used(&self, slot: u16) -> bool {
-        self.word(slot).load(SeqCst) != 0
+        self.word(slot).load(SeqCst) != 0 || self.whole().is_some()
+    }
+
+    /// Returns the number of the claim that holds every slot, if there is one.
+    #[inline]
+    pub fn whole(&self) -> Option<u32> {
+        Some(self.flags.whole.load(SeqCst)).filter(|id| *id != 0)
+    }
+
+    /// Gives every slot to claim `id`, unless a thin claim has one. The caller must hold the table's lock.
+    pub fn take_whole(&self, id: u32) -> bool {
+        self.flags.whole.store(id, SeqCst);
+
+        // A thin claim that the scan misses finds the flag.
+        let is_free = self.slots.iter().all(|word| word.load(SeqCst) == 0);
+        if !is_free {
+            self.release_whole();
+        }
+        is_free
+    }
+
+    pub fn release_whole(&self) {
+        self.flags.whole.store(0, SeqCst);
     }
 
     #[inline]
@@ -151,11 +175,11 @@ impl Counts {
 
     #[inline]
     pub fn bars_thin(&self) -> bool {
-        self.flags.bars_thin.load(SeqCst)
+        self.flags.bars_thin.load(SeqCst) || self.whole().is_some()
     }
 
     pub fn set_bars_thin(&self, is_barred: bool) {
-        if self.bars_thin() != is_barred {
+        if self.flags.bars_thin.load(SeqCst) != is_barred {
             self.flags.bars_thin.store(is_barred, SeqCst);
         }
     }

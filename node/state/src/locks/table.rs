@@ -77,6 +77,13 @@ struct Waiter {
     wake: Wake,
 }
 
+/// A claim that holds every slot, but has no entries.
+#[derive(Clone, Copy, Debug)]
+struct Whole {
+    claim: u32,
+    is_shared: bool,
+}
+
 #[derive(Debug)]
 struct Drain {
     slots: RangeInclusive<u16>,
@@ -96,6 +103,8 @@ pub(super) struct Table {
     spare_claims: Vec<u32>,
     /// The slot and number of each thin claim that has been inflated, until its owner learns of that.
     inflated: Vec<(u16, u32)>,
+    /// The whole claim, until it is inflated.
+    whole: Option<Whole>,
     drains: Vec<Drain>,
     /// Whether all slots have been drained for a split.
     is_frozen: bool,
@@ -122,6 +131,7 @@ impl Table {
             claims: vec![ClaimState::default()],
             spare_claims: Vec::new(),
             inflated: Vec::new(),
+            whole: None,
             drains: Vec::new(),
             is_frozen: false,
             swept_at: Duration::ZERO,
@@ -155,6 +165,17 @@ impl Table {
         id
     }
 
+    /// Makes a new claim the whole one, if it is the only claim and no slot refuses it.
+    pub fn try_whole(&mut self, id: &mut u32, is_shared: bool) -> bool {
+        if self.has_claims() || self.counts.bars_thin() {
+            return false;
+        }
+
+        self.register(id, Holder::Brief);
+        self.whole = self.counts.take_whole(*id).then_some(Whole { claim: *id, is_shared });
+        self.whole.is_some()
+    }
+
     pub fn has_claims(&self) -> bool {
         self.claims.len() - self.spare_claims.len() > 1
     }
@@ -180,6 +201,10 @@ impl Table {
 
     /// Returns whether a command with `lock` may run now, on a thread that acts for claim `id`.
     pub fn admits_command(&self, id: u32, lock: Lock, passes_turns: bool) -> bool {
+        if let Some(whole) = self.whole {
+            return whole.is_shared && lock.is_shared;
+        }
+
         let passes = passes_turns && self.has_turn(lock.slot);
 
         self.blockers(id, lock).all(|claim| match claim.grant {
@@ -201,12 +226,17 @@ impl Table {
 
         let held = self.queue(slot).iter().take_while(|entry| entry.stage == Stage::Held);
         let thin_lag = self.counts.thin_in(slot).map(|thin| clock_lag_since(thin.since(), now));
-        held.map(lag_of).chain(thin_lag).max().unwrap_or_default()
+        let whole_lag = self.whole.map(|whole| clock_lag_since(self.claims[whole.claim as usize].since, now));
+        held.map(lag_of).chain(thin_lag).chain(whole_lag).max().unwrap_or_default()
     }
 
     /// Takes a lock if no other claim holds or awaits a conflicting one.
     #[inline]
     pub fn try_hold(&mut self, id: u32, lock: Lock) -> Result<(), Denial> {
+        if let Some(whole) = self.whole.take() {
+            self.inflate_whole(whole);
+        }
+
         let queue = self.queue(lock.slot);
         let mut own = 0;
         for entry in queue {
@@ -324,6 +354,11 @@ impl Table {
             self.deny(id, Denial::Conflict);
         }
         self.drop_held(id);
+        if self.counts.whole() == Some(id) {
+            self.whole = None;
+            self.counts.release_whole();
+        }
+
         let claim = &mut self.claims[id as usize];
         debug_assert!(claim.held.is_empty() && claim.wanted.is_empty(), "a released claim has no entries");
 
@@ -399,7 +434,7 @@ impl Table {
     }
 
     pub fn are_free(&self, mut slots: RangeInclusive<u16>) -> bool {
-        slots.all(|slot| self.queue(slot).is_empty())
+        self.whole.is_none() && slots.all(|slot| self.queue(slot).is_empty())
     }
 
     pub fn reopen(&mut self, slots: &RangeInclusive<u16>) {
@@ -475,6 +510,16 @@ impl Table {
         self.inflated.push((thin.slot, id));
     }
 
+    /// Gives the whole claim its entries, behind which others can queue. Its flag stays set until it is released.
+    #[cold]
+    fn inflate_whole(&mut self, Whole { claim, is_shared }: Whole) {
+        for slot in ALL_SLOTS {
+            // A thin claim can only be one that is about to notice the flag, and never uses its slot before the release.
+            self.open_queue(slot);
+            self.insert(claim, Lock { is_shared, ..Lock::on_slot(slot) }, Stage::Held);
+        }
+    }
+
     fn drain_of(&self, slot: u16) -> Option<&Drain> {
         self.drains.iter().find(|drain| drain.slots.contains(&slot))
     }
@@ -523,7 +568,10 @@ impl Table {
 
     #[inline]
     fn insert(&mut self, claim: u32, lock: Lock, stage: Stage) {
-        debug_assert!(stage != Stage::Held || !self.has_conflicting_holder(claim, lock), "holders never conflict");
+        debug_assert!(
+            stage != Stage::Held || self.counts.whole() == Some(claim) || !self.has_conflicting_holder(claim, lock),
+            "holders never conflict"
+        );
         debug_assert!(
             stage != Stage::Queued || self.claims[claim as usize].held.is_empty(),
             "a claim holds nothing while it queues"

@@ -38,6 +38,48 @@ fn lock_excludes_only_conflicting_commands() {
 }
 
 #[test]
+fn whole_claim_acts_like_locks_on_every_slot() {
+    let locks = locks();
+    for is_shared in [false, true] {
+        let whole = locks.enter_whole(1, is_shared).unwrap();
+        assert_eq!([read(7, 1), write(7, 1)].map(|it| admits(&locks, it)), [is_shared, false]);
+        assert!(locks.enter(1, Some(7), std::iter::once(write(7, 1))).is_some(), "the holder may use its keys");
+        assert!(!locks.claim(0, Holder::Brief).try_thin(7));
+        assert!(locks.enter_whole(2, is_shared).is_none());
+        assert!(!locks.are_free(7..=8));
+
+        let writer = queued(&locks, Holder::Round, &[write(7, 1)]);
+        assert_eq!(writer.grant(), Grant::Waiting);
+        assert!(!admits(&locks, write(9, 1)), "an inflated claim still holds every slot");
+
+        drop(whole);
+        assert_eq!(writer.grant(), Grant::Granted);
+        assert!(admits(&locks, write(9, 1)));
+    }
+    assert!(!locks.are_used());
+}
+
+#[test]
+fn whole_claim_needs_a_node_without_claims() {
+    let locks = locks();
+    let mut thin = locks.claim(0, Holder::Brief);
+    assert!(thin.try_thin(3));
+    assert!(locks.enter_whole(1, true).is_none());
+    drop(thin);
+
+    let ordinary = queued(&locks, Holder::Round, &[write(3, 1)]);
+    assert!(locks.enter_whole(1, true).is_none());
+    drop(ordinary);
+
+    assert!(locks.drain(0..=3, Duration::ZERO));
+    assert!(locks.enter_whole(1, true).is_none());
+    locks.reopen(&(0..=3));
+
+    assert!(locks.enter_whole(1, true).is_some());
+    assert!(admits(&locks, write(3, 1)));
+}
+
+#[test]
 fn readers_do_not_starve_a_queued_writer() {
     let locks = locks();
     let [reader, writer, later] = [read(1, 1), write(1, 1), read(1, 1)].map(|it| queued(&locks, Holder::Brief, &[it]));
