@@ -62,6 +62,11 @@ pub(crate) fn lift_next_limit() -> bool {
     true
 }
 
+/// Returns whether [`lift_next_limit`] would succeed.
+pub(crate) fn can_lift() -> bool {
+    STATE.get().is_some_and(|(_, lifted)| lifted != Lifted::EngineLimit)
+}
+
 pub(crate) fn is_allowed() -> bool {
     STATE.get().is_some()
 }

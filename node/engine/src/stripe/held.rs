@@ -59,7 +59,8 @@ impl Stripe {
         space.spared >= spared_max(space.stats.items)
     }
 
-    /// Like [`Stripe::reclaim`], but also evicts held entries. This is the last resort before a write is refused.
+    /// Like [`Stripe::reclaim`], but also evicts held entries. This is the last resort before a write is refused, and
+    /// comes after an overdraft: a part of a large value would otherwise evict the key that it is added to.
     pub fn reclaim_held(
         &mut self,
         namespace: NamespaceId,
@@ -67,7 +68,7 @@ impl Stripe {
         max: usize,
         urgency: ReclaimUrgency,
     ) -> Reclaimed {
-        if urgency == ReclaimUrgency::DeadSpace || !self.has_only_held(namespace) {
+        if urgency == ReclaimUrgency::DeadSpace || crate::overdraft::can_lift() || !self.has_only_held(namespace) {
             return Reclaimed::STUCK;
         }
 
