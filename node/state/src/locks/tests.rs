@@ -41,7 +41,7 @@ fn lock_excludes_only_conflicting_commands() {
 fn whole_claim_acts_like_locks_on_every_slot() {
     let locks = locks();
     for is_shared in [false, true] {
-        let whole = locks.enter_whole(1, is_shared).unwrap();
+        let whole = locks.enter_whole(1, is_shared).expect("the node has no claims");
         assert_eq!([read(7, 1), write(7, 1)].map(|it| admits(&locks, it)), [is_shared, false]);
         assert!(locks.enter(1, Some(7), std::iter::once(write(7, 1))).is_some(), "the holder may use its keys");
         assert!(!locks.claim(0, Holder::Brief).try_thin(7));
