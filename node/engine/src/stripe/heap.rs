@@ -94,12 +94,30 @@ impl Stripe {
             let _ = self.charge_heap(namespace, wanted - charged, Need::Reclaim);
         } else if charged > wanted + 2 * PAGES_AHEAD || (wanted == 0 && charged > 0) {
             let keeps = if wanted == 0 { 0 } else { wanted + PAGES_AHEAD };
-            space.heap_pages = keeps;
-            space.run_bytes -= u64::from(charged - keeps) * PAGE as u64;
-            self.budget.discharge(namespace, self.number, charged - keeps);
+            self.discharge_heap(namespace, charged - keeps);
         }
 
         self.debug_assert_charges(namespace);
+    }
+
+    /// Releases the pages that are charged in advance, because another stripe may need them. Returns their size in
+    /// bytes.
+    pub(super) fn release_pages_ahead(&mut self, namespace: NamespaceId) -> u64 {
+        let space = self.space(namespace);
+        let ahead = space.heap_pages.saturating_sub(pages_for(space.heap_bytes as usize));
+        if ahead > 0 {
+            self.discharge_heap(namespace, ahead);
+        }
+
+        u64::from(ahead) * PAGE as u64
+    }
+
+    fn discharge_heap(&mut self, namespace: NamespaceId, pages: u32) {
+        let space = self.space(namespace);
+        space.heap_pages -= pages;
+        space.run_bytes -= u64::from(pages) * PAGE as u64;
+
+        self.budget.discharge(namespace, self.number, pages);
     }
 
     /// Stores a collection and returns its handle. Its memory must already be reserved.

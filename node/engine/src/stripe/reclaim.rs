@@ -84,6 +84,7 @@ impl Stripe {
                     Some(walk) => walk,
                     None => {
                         self.release_spare(namespace);
+                        done.bytes += self.release_pages_ahead(namespace);
                         self.report_protected(namespace);
 
                         // The last entry may have just been evicted, or its collection may still have to be freed.

@@ -158,6 +158,24 @@ fn new_namespace_keeps_protected_keys_above_its_maximum() {
 }
 
 #[test]
+fn pages_charged_ahead_do_not_refuse_a_write() {
+    let slot_of = |_, key: &[u8]| u16::from(key[0]);
+    let engine = Engine::new(EngineConfig { memory_bytes: 256 << 20, slots: 16, threads: 4, slot_of });
+    let memory_max_bytes = Some(512 << 10);
+    let config = NamespaceConfig { scope: Scope::Expiring, memory_max_bytes, ..NamespaceConfig::default() };
+    engine.configure(&[Some(config)]);
+
+    // Each stripe gets a set that is just too large to be packed.
+    for member in [&[1; 2000][..], &[2; 3000], &[3; 4000], b"small"] {
+        for slot in 0..16 {
+            let add = |set: &mut Edit| set.add(member);
+            let added = engine.lock(slot.into()).edit((0, &[slot]), Kind::Set, NAMESPACE, None, member.len(), 0, add);
+            assert!(added.is_ok(), "{} bytes in slot {slot}", member.len());
+        }
+    }
+}
+
+#[test]
 fn write_that_cannot_fit_evicts_nothing() {
     for memory_max_bytes in [None, Some(7 << 20)] {
         let engine = engine(Policy::Fifo, true);

@@ -209,6 +209,7 @@ fn regression_seeds_pass() {
         (2009735, "a part of a copy evicts its own target, and the copy is repeated until it times out"),
         (2011045, "a write that cannot fit evicts a key, because few protected bytes count as none"),
         (2020489, "a part of a copy evicts its own target instead of using its overdraft"),
+        (2024090, "a small write is refused, because other stripes keep the heap pages that they charged ahead"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
