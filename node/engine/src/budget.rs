@@ -321,10 +321,14 @@ impl Budget {
         // A new segment can exceed the maximum although the entry would not. If the engine lacks space for the segment
         // too, other namespaces must evict for one that may have nothing to evict.
         let can_evict_all = account.is_evictable.load(Relaxed) && account.protected.load(Relaxed) == 0;
-        let has_space = self.arena.free_bytes() >= wanted.max(self.segment_bytes_max);
+        let spare_bytes = self.arena.free_bytes().checked_sub(wanted.max(self.segment_bytes_max));
         let has_max = max != u64::MAX;
 
-        (has_max && is_passed) || (self.is_near_max(namespace) && (can_evict_all || has_space))
+        // Far from the engine's limit, nothing but the maximum can have refused the write, whatever it has asked for.
+        let is_far_from_limit = spare_bytes.is_some_and(|spare| spare >= self.pressure_bytes());
+
+        (has_max && (is_passed || is_far_from_limit))
+            || (self.is_near_max(namespace) && (can_evict_all || spare_bytes.is_some()))
     }
 
     /// Returns whether the namespace cannot allocate another page, even after evicting all that its policy allows.

@@ -176,6 +176,32 @@ fn pages_charged_ahead_do_not_refuse_a_write() {
 }
 
 #[test]
+fn namespace_maximum_never_evicts_other_namespaces() {
+    const LIMITED: NamespaceId = NamespaceId(1);
+
+    for max_kib in (64..400).step_by(12) {
+        for (length, is_list) in [(100, false), (3000, false), (100, true), (3000, true), (20_000, true)] {
+            let slot_of = |_, key: &[u8]| u16::from(key[3] % 16);
+            let engine = Engine::new(EngineConfig { memory_bytes: 64 << 20, slots: 16, threads: 1, slot_of });
+            let memory_max_bytes = Some(max_kib << 10);
+            let limited = NamespaceConfig { scope: Scope::Expiring, memory_max_bytes, ..NamespaceConfig::default() };
+            engine.configure(&[Some(NamespaceConfig::default()), Some(limited)]);
+            (1..100).for_each(|key| set(&engine, key, None).unwrap());
+
+            let value = vec![7; length];
+            let write = |number: u32| {
+                let key = u32::to_be_bytes(if is_list { 1024 } else { 1024 + 16 * number });
+                let push = |list: &mut Edit| list.push_back(&value);
+                let mut guard = engine.reserve_and_lock(0, LIMITED, charge(4, length as u64), 0).ok()?;
+                guard.edit((0, &key), Kind::List, LIMITED, None, length, 0, push).ok()
+            };
+            assert!((0..5000).any(|number| write(number).is_none()), "the namespace fills up");
+            assert_eq!(held(&engine, 1..100), 99, "{max_kib} KiB, {length} bytes");
+        }
+    }
+}
+
+#[test]
 fn write_that_cannot_fit_evicts_nothing() {
     for memory_max_bytes in [None, Some(7 << 20)] {
         let engine = engine(Policy::Fifo, true);

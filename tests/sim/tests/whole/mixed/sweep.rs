@@ -210,6 +210,7 @@ fn regression_seeds_pass() {
         (2011045, "a write that cannot fit evicts a key, because few protected bytes count as none"),
         (2020489, "a part of a copy evicts its own target instead of using its overdraft"),
         (2024090, "a small write is refused, because other stripes keep the heap pages that they charged ahead"),
+        (2030678, "a write that a namespace's maximum refuses evicts the keys of another namespace"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
