@@ -176,8 +176,8 @@ impl<'a> Execution<'a> {
         let node = &*self.host.node;
         let view = self.view;
         let database = self.state.context.database;
-        let is_dirty = || node.replication().require_dirty(view, command, args, database).is_ok();
-        if is_dirty() {
+        let is_dirty = |view: &View| node.replication().require_dirty(view, command, args, database).is_ok();
+        if is_dirty(view) {
             return Ok(());
         }
 
@@ -193,10 +193,11 @@ impl<'a> Execution<'a> {
         }
 
         let deadline = node.now() + node.failure_timeout().gateway_retry();
-        match self.block_on(|_, cx| is_dirty().then_some(true).or((cx.now >= deadline).then_some(false)))? {
-            true => Ok(()),
-            false => self.fail(AbortCause::NotServing(view.me)),
-        }
+
+        // The script holds no slot of these partitions yet, so one may move to another node and stay clean.
+        self.block_on(|_, cx| (is_dirty(&node.view()) || cx.now >= deadline).then_some(()))?;
+
+        if is_dirty(view) { Ok(()) } else { self.fail(AbortCause::NotServing(view.me)) }
     }
 
     /// Stops the attempt unless it can send a request to another node.

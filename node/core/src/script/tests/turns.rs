@@ -211,6 +211,42 @@ fn slot_move_during_script_retries_or_returns_tryagain() {
 }
 
 #[test]
+fn script_follows_a_clean_partition_that_moves() {
+    let cluster = Cluster::new(3);
+    let node = Arc::clone(&cluster.nodes[0]);
+    let key = key_of(0, 3, 0);
+    let slot = slot_of(key.as_bytes());
+    node.replication().clean.set(node.view().partition_of(slot).slots(PARTITIONS), true);
+
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let (_, step, _) = begin(&mut client, &["EVAL", "return redis.call('append', ARGV[1], 'v')", "0", &key]);
+    let Step::Forward(pending_reply) = step else { panic!("{step:?}") };
+    node.submit(0, pending_reply.job().expect("a job"), Arc::new(|| {}));
+
+    // The partition moves while the script waits for its dirty mark, which only the primary can request.
+    let mut after = moved(&fixture::metadata(3), slot, 2);
+    let config = &mut after.table[node.view().partition_of(slot).index()];
+    config.clean = config.primary;
+    NEXT.set(Some((vec![Arc::clone(&node)], after.clone())));
+    let pause = |_| {
+        assert!(NEXT.with_borrow(Option::is_some), "the script waits for a partition of another node");
+        publish_next(0, b"");
+    };
+    let mut machine = LuaVm::new(&node, 0, Outside { pause, log: |_, _| () });
+    while machine.run_next() {}
+
+    assert!(NEXT.take().is_none(), "the script has waited");
+
+    after.table[node.view().partition_of(slot).index()].clean = None;
+    after.epoch = Epoch(after.epoch.0 + 1);
+    cluster.publish(&after);
+
+    let mut out = Vec::new();
+    cluster.finish(&node, *pending_reply, &mut out);
+    assert_eq!(String::from_utf8_lossy(&out), ":1\r\n");
+}
+
+#[test]
 fn later_request_does_not_overtake_restarted_script() {
     let cluster = Cluster::new(1);
     let node = Arc::clone(&cluster.nodes[0]);
