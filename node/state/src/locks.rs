@@ -324,6 +324,7 @@ impl Locks {
     }
 
     /// Lets the commands and new claims of `thread` pass the claims of [`Holder::Turn`], and those that wait behind them.
+    /// Commands pass every waiting claim, because it may be waiting for a turn in another slot.
     pub fn pass_turns(&self, thread: usize) -> KeyGuard<'_> {
         let cell = &self.announcement(thread).passes_turns;
         let before = cell.load(Relaxed);

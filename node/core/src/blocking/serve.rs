@@ -64,6 +64,8 @@ pub(super) enum Service {
     Notified,
     /// The waiter has a turn, and has been or will be notified.
     Expected,
+    /// The waiter is local, but another request has locked one of its other keys. It has a turn meanwhile.
+    Locked,
 }
 
 impl Waiters {
@@ -223,6 +225,7 @@ impl Node {
         let mut turns = 0;
         let mut needs_hold = false;
         let mut has_skipped = false;
+        let mut needs_retry = false;
 
         while let Some((age, place, is_gone_of_use)) =
             self.blocking.next_place(key, start).filter(|(age, ..)| *age < end)
@@ -249,6 +252,7 @@ impl Node {
             }
 
             needs_hold |= self.blocking.give_turn(key, age);
+            needs_retry |= service == Service::Locked;
             turns += 1;
 
             // Walking all turns for each waiter would take quadratic time, so stop at the first that has not changed.
@@ -260,6 +264,10 @@ impl Node {
                 turns = count;
                 start = Bound::Excluded(last);
             }
+        }
+
+        if needs_retry {
+            self.blocking.schedule_check(key.clone());
         }
 
         match occasion {
@@ -308,12 +316,8 @@ impl Node {
             WaiterRef::Remote(node, token) => self.notify_requester(*node, *token, ahead),
             // The first elements are reserved for notified requesters.
             WaiterRef::Own(_) if ahead > 0 => Service::Expected,
-            WaiterRef::Own(waiter) => {
-                if waiter.claim() {
-                    self.serve_one(view, worker, waiter, ready);
-                }
-                Service::Done
-            }
+            WaiterRef::Own(waiter) if waiter.claim() => self.serve_one(view, worker, waiter, ready),
+            WaiterRef::Own(_) => Service::Done,
         }
     }
 
@@ -340,18 +344,15 @@ impl Node {
     }
 
     /// Runs a waiter's request and delivers the reply. The caller must have claimed the waiter.
-    fn serve_one(&self, view: &View, worker: usize, waiter: &Arc<Waiter>, ready: &mut VecDeque<WaitedKey>) {
+    fn serve_one(&self, view: &View, worker: usize, waiter: &Arc<Waiter>, ready: &mut VecDeque<WaitedKey>) -> Service {
+        let mut service = Service::Done;
         let mut out = ReplyBuffer::default();
         let mut state = ClientState::new(waiter.context);
         let request = Arc::clone(&waiter.request.lock());
 
         let ran = transaction::with_request(&request, |command, args| {
             let Some(_key_guard) = self.enter(view, worker, command, args, waiter.context.database) else {
-                // LOCK: release `placed` before `schedule_check` locks `queues`.
-                let key = waiter.placed.lock().first().cloned();
-                if let Some(key) = key {
-                    self.blocking.schedule_check((waiter.context.database, key));
-                }
+                service = Service::Locked;
                 return Err(WireError::NotServing);
             };
             if !route::is_all_mine(view, command, args, waiter.context.database) {
@@ -372,7 +373,10 @@ impl Node {
         match ran.unwrap_or(Err(WireError::Syntax)) {
             Ok(()) => out.hold_as_one(Checkpoint::default()),
             // The waiter keeps its place, because its request found no data after all or cannot run right now.
-            Err(WireError::NotServing | WireError::NoLease) => return waiter.release(),
+            Err(WireError::NotServing | WireError::NoLease) => {
+                waiter.release();
+                return service;
+            }
             Err(error) => {
                 out.rollback(Checkpoint::default());
                 Reply::new(&mut out, waiter.context.version).error(&error);
@@ -382,5 +386,6 @@ impl Node {
         self.blocking.unplace(waiter);
         waiter.serve(out);
         ready.extend(state.ready);
+        Service::Done
     }
 }

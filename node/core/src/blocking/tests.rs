@@ -2,7 +2,9 @@
 //! ends.
 
 use crate::tests::fixture::{self, Caller, Cluster};
+use dcache_protocol::slot_of;
 use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::locks::{Grant, Holder, Lock, OnConflict};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -392,6 +394,39 @@ fn expired_key_does_not_wake_clients() {
     }
     assert_eq!(client.received(), "");
     assert!(client.blocked.is_some());
+}
+
+#[test]
+fn waiter_passes_requests_queued_for_its_other_key() {
+    let cluster = Cluster::new(1);
+    let node = &cluster.nodes[0];
+    let mut client = waiting(&cluster, "BLPOP k other 0");
+
+    let _running = fixture::hold(node, "busy");
+    let mut queued = node.locks.claim(0, Holder::Round);
+    let locks = ["busy", "other"].map(|key| Lock::on_slot(slot_of(key.as_bytes()).number()));
+    assert_eq!(queued.acquire(&locks, OnConflict::Queue), Grant::Waiting);
+
+    cluster.client(0, ListenerKind::Gateway).run("RPUSH k a");
+    assert_eq!(client.received(), "*2|$1|k|$1|a|");
+}
+
+#[test]
+fn key_is_held_while_its_waiters_other_key_is_locked() {
+    let cluster = Cluster::new(1);
+    let node = &cluster.nodes[0];
+    let mut first = waiting(&cluster, "BLPOP k other 0");
+    let mut second = waiting(&cluster, "BLPOP k 0");
+
+    let running = fixture::hold(node, "other");
+    cluster.client(0, ListenerKind::Gateway).run("RPUSH k a b");
+    let later = fixture::hold(node, "k");
+    assert_eq!((later.grant(), second.received()), (Grant::Waiting, String::new()));
+
+    drop(running);
+    node.maintain(0, 1);
+    assert_eq!([first.received(), second.received()], ["*2|$1|k|$1|a|", "*2|$1|k|$1|b|"]);
+    assert_eq!(later.grant(), Grant::Granted);
 }
 
 #[test]

@@ -3,7 +3,8 @@
 //! One server serves a waiter before its next command. An owner cannot do that for a remote waiter, because it would pop
 //! for a client that may have left, or that another owner is serving. It gives the waiter a *turn* instead, and *holds*
 //! the key until the waiter has come: it queues for the key's lock, so that later commands wait. Only blocking commands
-//! pass the hold, and the waiters' queue keeps them in order.
+//! pass the hold, and the waiters' queue keeps them in order. A local waiter gets a turn too while another of its keys is
+//! locked.
 //!
 //! Requests that were already waiting for the lock run before the hold. They overlap the write that woke the waiter, and
 //! a busy queue would otherwise take one element per round trip. That does not hold after another node's round, whose client
@@ -104,7 +105,11 @@ impl Waiters {
             queue.turns.groups.insert(group.clone(), age);
         }
 
-        let is_expected = matches!(&place.waiter, WaiterRef::Remote(gateway, _) if !queues.silent.contains(gateway));
+        let is_expected = match &place.waiter {
+            WaiterRef::Remote(gateway, _) => !queues.silent.contains(gateway),
+            // Behind other turns, it must not cause a hold for a silent gateway.
+            WaiterRef::Own(_) => queue.turns.waiters.is_empty(),
+        };
         queue.turns.waiters.insert(age) && is_expected
     }
 

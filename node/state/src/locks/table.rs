@@ -205,11 +205,12 @@ impl Table {
             return whole.is_shared && lock.is_shared;
         }
 
-        let passes = passes_turns && self.has_turn(lock.slot);
-
-        self.blockers(id, lock).all(|claim| match claim.grant {
-            Grant::Waiting => passes || claim.holder == Holder::Save,
-            _ => passes && claim.holder == Holder::Turn,
+        self.blocking_entries(id, lock).all(|entry| {
+            let holder = self.claims[entry.claim as usize].holder;
+            match entry.stage {
+                Stage::Held => passes_turns && holder == Holder::Turn,
+                Stage::Overtaking | Stage::Queued => passes_turns || holder == Holder::Save,
+            }
         })
     }
 
@@ -548,12 +549,15 @@ impl Table {
         self.queue(slot).iter().any(|entry| self.claims[entry.claim as usize].holder == Holder::Turn)
     }
 
-    /// Returns the other claims that conflict with `lock` and are ahead of the entry of claim `id` for it.
-    fn blockers(&self, id: u32, lock: Lock) -> impl Iterator<Item = &ClaimState> {
+    /// Returns the entries of other claims that conflict with `lock` and are ahead of the entry of claim `id` for it.
+    fn blocking_entries(&self, id: u32, lock: Lock) -> impl Iterator<Item = &Entry> {
         let queue = self.queue(lock.slot).iter();
         let ahead = queue.take_while(move |entry| entry.claim != id || !entry.lock.covers(lock));
-        let conflicting = ahead.filter(move |entry| self.conflicts(id, lock, entry));
-        conflicting.map(move |entry| &self.claims[entry.claim as usize])
+        ahead.filter(move |entry| self.conflicts(id, lock, entry))
+    }
+
+    fn blockers(&self, id: u32, lock: Lock) -> impl Iterator<Item = &ClaimState> {
+        self.blocking_entries(id, lock).map(|entry| &self.claims[entry.claim as usize])
     }
 
     fn blocker(&self, id: u32, lock: Lock) -> Option<&ClaimState> {
