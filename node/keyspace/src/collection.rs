@@ -176,16 +176,22 @@ impl<'a> Context<'a> {
         change: impl FnOnce(&mut Edit) -> Result<R, WireError>,
     ) -> Result<R, WireError> {
         let namespace = self.namespace_of(key);
-        let mut guard = self.lock_for(key, namespace, reserve)?;
+        let mut guard = self.lock_for(key, kind, namespace, reserve)?;
         self.edit_in(&mut guard, key, kind, reserve, events, change)
     }
 
     /// Reserves memory for an edit that adds `reserve` bytes, and locks the slot of `key`.
     #[inline]
-    pub fn lock_for(&self, key: &[u8], namespace: NamespaceId, reserve: usize) -> Result<Guard<'a>, WireError> {
+    pub fn lock_for(
+        &self,
+        key: &[u8],
+        kind: Kind,
+        namespace: NamespaceId,
+        reserve: usize,
+    ) -> Result<Guard<'a>, WireError> {
         let bytes = match reserve {
             ..LARGE_EDIT_BYTES => reserve,
-            _ => self.lock(key).bytes_for_edit(self.database, key, reserve),
+            _ => self.lock(key).bytes_for_edit(self.database, key, kind, reserve),
         };
         self.reserve_and_lock(key, namespace, bytes + BLOCK_HEADROOM)
     }

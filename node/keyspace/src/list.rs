@@ -442,7 +442,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
     };
 
     let reserve = longest + 64;
-    let mut guard = context.lock_for(target, namespace, reserve)?;
+    let mut guard = context.lock_for(target, Kind::List, namespace, reserve)?;
     let kind_of = |guard: &mut dcache_engine::Guard<'_>| {
         guard.peek(context.database, target, context.now_ms).map(|entry| entry.value().kind())
     };

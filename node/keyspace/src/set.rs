@@ -226,7 +226,7 @@ pub fn smove(context: &mut Context<'_>) -> Result<(), WireError> {
     let added = |is: &bool| when(*is, &["sadd"]);
 
     let is_moved = if context.slot_of(source) == context.slot_of(target) {
-        let mut guard = context.lock_for(target, context.namespace_of(target), reserve)?;
+        let mut guard = context.lock_for(target, Kind::Set, context.namespace_of(target), reserve)?;
         let is_moved = context.edit_in(&mut guard, source, Kind::Set, 0, taken, take)?;
         if is_moved && let Err(why) = context.edit_in(&mut guard, target, Kind::Set, reserve, added, put) {
             context.edit_in(&mut guard, source, Kind::Set, reserve, added, put)?;

@@ -266,7 +266,7 @@ pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let fields: Vec<(&[u8], &[u8])> = pairs.iter().map(|[name, value]| (*name, *value)).collect();
     let namespace = context.namespace_of(key);
     let reserve = bytes_needed(texts.iter().copied());
-    let mut guard = context.lock_for(key, namespace, reserve)?;
+    let mut guard = context.lock_for(key, Kind::Stream, namespace, reserve)?;
     if options.only_if_there && context.stream_unread(&mut guard, key)?.is_none() {
         context.reply.null();
         return Ok(());

@@ -170,11 +170,12 @@ impl Guard<'_> {
     }
 
     /// Returns the bytes to reserve before an edit of a key that adds `reserve` bytes. If these fit, the edit does too.
-    pub fn bytes_for_edit(&mut self, database: u16, key: &[u8], reserve: usize) -> usize {
+    pub fn bytes_for_edit(&mut self, database: u16, key: &[u8], kind: Kind, reserve: usize) -> usize {
         let found = self.stripe.find(self.slot, self.hash(database, key), database, key);
         let is_large = found.is_some_and(|found| self.stripe.handle_at(&found).is_some());
 
-        if is_large { heap_needed(reserve) as usize } else { reserve }
+        // A sorted set that becomes large stores each member twice.
+        if is_large || kind == Kind::SortedSet { heap_needed(reserve) as usize } else { reserve }
     }
 
     /// Reserves `bytes` of heap memory, evicting if necessary.

@@ -85,7 +85,11 @@ impl Context<'_> {
         let key = self.arg(2);
         let group = self.arg(3);
 
-        let mut guard = if reserve > 0 { self.lock_for(key, self.namespace_of(key), reserve)? } else { self.lock(key) };
+        let mut guard = if reserve > 0 {
+            self.lock_for(key, Kind::Stream, self.namespace_of(key), reserve)?
+        } else {
+            self.lock(key)
+        };
         let stream = self.stream_unread(&mut guard, key)?.ok_or_else(no_stream)?;
         if needs_group && stream.group(group).is_none() {
             return Err(no_group_of(key, group));
@@ -430,7 +434,7 @@ fn claim_bytes(count: usize, consumer: &[u8]) -> usize {
 
 /// Locks the stream at `key`. Fails with `NOGROUP` if the stream or `group` does not exist.
 fn lock_of_group<'a>(context: &Context<'a>, key: &[u8], group: &[u8]) -> Result<Guard<'a>, WireError> {
-    let mut guard = context.lock_for(key, context.namespace_of(key), GROUP_OVERHEAD)?;
+    let mut guard = context.lock_for(key, Kind::Stream, context.namespace_of(key), GROUP_OVERHEAD)?;
     let stream = context.stream_unread(&mut guard, key)?;
     stream.and_then(|stream| stream.group(group)).ok_or_else(|| no_group(key, group, ""))?;
     Ok(guard)

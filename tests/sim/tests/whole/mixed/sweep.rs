@@ -211,6 +211,8 @@ fn regression_seeds_pass() {
         (2020489, "a part of a copy evicts its own target instead of using its overdraft"),
         (2024090, "a small write is refused, because other stripes keep the heap pages that they charged ahead"),
         (2030678, "a write that a namespace's maximum refuses evicts the keys of another namespace"),
+        (2035726, "a transaction runs before a local waiter, because it has queued for the waiter's other key"),
+        (2038007, "an addition that makes a sorted set large evicts keys, and then does not fit"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
