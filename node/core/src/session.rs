@@ -343,11 +343,15 @@ impl Session {
         Advance { consumed: cursor.consumed, step, commit_waits, held }
     }
 
-    /// Replies `-OOM` to the incomplete request at the start of `input`, if it would store an argument whose length
+    /// Refuses the incomplete request at the start of `input`, if it would store an argument whose length
     /// `fits` rejects. Returns `true` in that case; [`Session::advance`] then skips the request as it arrives. Call it
     /// only after [`Step::NeedInput`].
     #[cold]
     pub fn refuse_unless(&mut self, input: &[u8], out: &mut Vec<u8>, fits: impl FnOnce(usize) -> bool) -> bool {
+        if self.listener_kind == ListenerKind::Memcached {
+            return self.refuse_value_unless(input, fits);
+        }
+
         let Some(command) = self.batch.discard_unless(&self.node, input, fits) else { return false };
 
         let start = out.len();

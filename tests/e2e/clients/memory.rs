@@ -3,7 +3,7 @@
 
 use dcache_harness::history::formed;
 use dcache_harness::resp::{RespClient, request};
-use dcache_harness::{Home, Node, Rng, wait_until};
+use dcache_harness::{Home, Node, Rng, memcached, wait_until};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -200,7 +200,7 @@ fn value_larger_than_buffer_budget_round_trips() {
 #[test]
 fn value_that_cannot_fit_evicts_nothing() {
     let home = Home::busy();
-    let node = Node::start(&home, "n1", &["--memory", "32MiB"]);
+    let node = Node::start(&home, "n1", &[["--memory", "32MiB"], memcached::FLAGS].concat());
     let mut client = RespClient::connect(&node.gateway);
     let small = "s".repeat(20_000);
     for number in 0..1100 {
@@ -218,6 +218,14 @@ fn value_that_cannot_fit_evicts_nothing() {
     assert_eq!(client.request(&["DEL", "cached:0"]), "+QUEUED\r\n");
     assert!(client.request(&["RPUSH", "list", "a", &"x".repeat(20 << 20), "b"]).starts_with("-OOM"));
     assert!(client.request(&["EXEC"]).starts_with("-EXECABORT"));
+    assert_eq!(client.request(&["DBSIZE"]), keys);
+
+    let script = "return redis.call('set', KEYS[1], ARGV[1])";
+    assert!(client.request(&["EVAL", script, "1", "large", &"x".repeat(20 << 20)]).starts_with("-OOM"));
+    assert_eq!(client.request(&["DBSIZE"]), keys);
+
+    let requests = format!("set large 0 0 {}|{}|add cached:0 0 0 1|x|", 20 << 20, "x".repeat(20 << 20));
+    assert_eq!(memcached::exchange(&node, &requests), "SERVER_ERROR object too large for cache|NOT_STORED|");
     assert_eq!(client.request(&["DBSIZE"]), keys);
 }
 

@@ -139,7 +139,7 @@ impl Batch {
         self.next -= 1;
     }
 
-    /// Discards the incomplete request at the start of `input`, and returns its command, if that command stores data and
+    /// Discards the incomplete request at the start of `input`, and returns its command, if that command may store data and
     /// `fits` rejects the length of the argument that is arriving.
     pub fn discard_unless(
         &mut self,
@@ -149,7 +149,8 @@ impl Batch {
     ) -> Option<&'static Command> {
         let (name, length) = self.parser.arriving(input)?;
         let command = if self.follows_renames { node.config.renames.lookup(name) } else { command::lookup(name) }?;
-        if !command.may_allocate() || fits(length) {
+        let may_store = command.may_allocate() || (command.routing == Routing::Script && command.may_write());
+        if !may_store || fits(length) {
             return None;
         }
 

@@ -20,7 +20,9 @@ use crate::gateway::{Origin, PendingReply};
 use crate::memcached::TOO_LARGE_HINT;
 use crate::memcached::binary::{Operation, PendingResponse, convert_reply};
 use crate::memcached::dump::Dump;
-use crate::memcached::{BAD_EXPIRY, BAD_FORMAT, KEY_BYTES_MAX, TOO_LARGE, VERSION, error_line, row_of};
+use crate::memcached::{
+    BAD_EXPIRY, BAD_FORMAT, KEY_BYTES_MAX, TOO_LARGE, VALUE_BYTES_MAX, VERSION, error_line, row_of,
+};
 use crate::node::Node;
 use dcache_commands::Command;
 use dcache_keyspace::number::parse_integer;
@@ -47,6 +49,8 @@ const DUMP_STEP: Duration = Duration::from_millis(1);
 pub(super) struct InputState {
     /// Number of bytes still to discard, such as the rest of an oversized value.
     skipped: usize,
+    /// Whether the value of the next request is too large for the node's memory.
+    refuses_value: bool,
     /// Number of bytes of an incomplete line that have already been scanned.
     searched: usize,
     /// The key dump in progress, if any.
@@ -60,6 +64,11 @@ impl InputState {
     /// Returns whether requests of a run have no reply in the output yet.
     pub fn has_run(&self) -> bool {
         self.runs.is_active()
+    }
+
+    fn end_request(&mut self, request: &MemcachedRequest<'_>) {
+        self.skipped = request.excess;
+        self.refuses_value = false;
     }
 
     fn is_binary(&self) -> bool {
@@ -216,7 +225,7 @@ impl Session {
                     }
                     stats.forwarded.add(pending_reply.sub_requests.len() as u64);
                     consumed += length;
-                    self.reading.skipped = request.excess;
+                    self.reading.end_request(&request);
                     self.paused_since = None;
                     break Step::Forward(Box::new(pending_reply).followed(&self.state.order));
                 }
@@ -229,7 +238,7 @@ impl Session {
             if closes {
                 break Step::Close;
             }
-            self.reading.skipped = request.excess;
+            self.reading.end_request(&request);
             self.paused_since = None;
         };
         stats.bytes_in.add(consumed as u64);
@@ -239,10 +248,21 @@ impl Session {
     }
 
     /// Parses the request at the start of `input`, in the connection's protocol.
+    /// Treats the value that is arriving like one above memcached's item size limit, if `fits` rejects its length.
+    /// Returns `true` in that case.
+    pub(super) fn refuse_value_unless(&mut self, input: &[u8], fits: impl FnOnce(usize) -> bool) -> bool {
+        let NextInInput::Wanted(wanted) = self.next_memcached(input) else { return false };
+
+        self.reading.refuses_value = !fits(input.len() + wanted);
+        self.reading.refuses_value
+    }
+
     fn next_memcached<'a>(&mut self, input: &'a [u8]) -> NextInInput<'a> {
+        let value_bytes_max = if self.reading.refuses_value { 0 } else { VALUE_BYTES_MAX };
+
         match self.reading.is_binary() {
-            true => binary::next(input, self.needs_login()),
-            false => read::next(input, &mut self.reading.searched),
+            true => binary::next(input, value_bytes_max, self.needs_login()),
+            false => read::next(input, value_bytes_max, &mut self.reading.searched),
         }
     }
 

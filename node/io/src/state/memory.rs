@@ -86,7 +86,7 @@ const COPIES_IN_CLUSTER: u64 = 3;
 
 /// Returns `false` if the buffers for a value of `bytes` would evict entries, and still leave too little to store it.
 pub fn may_receive(core: &Node, bytes: u64) -> bool {
-    let (engine, limit) = core.memory();
+    let limit = core.engine().limit_bytes();
     let view = core.view();
     let is_alone = view.owns_everything() && !view.has_replicas();
 
@@ -94,7 +94,7 @@ pub fn may_receive(core: &Node, bytes: u64) -> bool {
     let left = limit - buffered.min(burst_max(buffered, limit));
 
     // A value also needs a margin, into which the engine copies entries.
-    engine <= left || bytes + limit / 16 <= left
+    core.engine().used_bytes() <= left || bytes + limit / 16 <= left
 }
 
 /// Makes the node evict entries whenever transactions, scripts and other client state need their memory.

@@ -15,7 +15,7 @@ use super::read::{MemcachedRequest, NextInInput};
 use super::{KeyCommand, Keyless, RequestOutcome, Session};
 use crate::memcached::TOO_LARGE_HINT;
 use crate::memcached::binary::{NO_SASL_LOGIN, Operation, split_at_byte};
-use crate::memcached::{FROM_BINARY, KEY_BYTES_MAX, TOO_LARGE, VALUE_BYTES_MAX, VERSION};
+use crate::memcached::{FROM_BINARY, KEY_BYTES_MAX, TOO_LARGE, VERSION};
 use crate::node::Node;
 use dcache_state::clients::wire_format::{FrameId, HEADER_BYTES, REQUEST_MAGIC, Status};
 use dcache_state::monitoring::memcached::MemcachedCounter;
@@ -42,7 +42,7 @@ pub(super) struct Frame<'a> {
 
 /// Parses the next request. Lengths are checked before the body is buffered. As in memcached, lengths that do not fit
 /// the opcode close the connection.
-pub(super) fn next(input: &[u8], needs_login: bool) -> NextInInput<'_> {
+pub(super) fn next(input: &[u8], value_bytes_max: usize, needs_login: bool) -> NextInInput<'_> {
     use Operation::*;
     let Some(id) = FrameId::of(input) else {
         return match input.first() {
@@ -62,7 +62,7 @@ pub(super) fn next(input: &[u8], needs_login: bool) -> NextInInput<'_> {
             if needs_login {
                 LOGIN_BYTES_MAX
             } else {
-                VALUE_BYTES_MAX
+                value_bytes_max
             }
         }
         (SaslAuth, 0, 1..=KEY_BYTES_MAX, ..=LOGIN_BYTES_MAX) => LOGIN_BYTES_MAX,

@@ -5,7 +5,7 @@
 //! of keys that clients send in practice. An oversized value is discarded without being buffered.
 
 use super::binary::Frame;
-use crate::memcached::{BAD_FORMAT, VALUE_BYTES_MAX, number_of};
+use crate::memcached::{BAD_FORMAT, number_of};
 
 /// Maximum line length for commands other than retrievals.
 const LINE_BYTES_MAX: usize = 64 << 10;
@@ -44,7 +44,7 @@ pub(super) enum NextInInput<'a> {
 }
 
 /// Parses the next request. The first `searched` bytes of `input` are known to contain no newline.
-pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> NextInInput<'a> {
+pub(super) fn next<'a>(input: &'a [u8], value_bytes_max: usize, searched: &mut usize) -> NextInInput<'a> {
     let from = std::mem::take(searched).min(input.len());
     let end = input[from..].iter().position(|byte| *byte == b'\n').map(|at| from + at);
     let is_retrieval = is_retrieval_command(input);
@@ -76,7 +76,7 @@ pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> NextInInput<'a>
     let Some(length) = length.filter(|length| *length <= LENGTH_MAX) else {
         return NextInInput::Refused(if is_silent(&args) { "" } else { BAD_FORMAT }, at);
     };
-    if length > VALUE_BYTES_MAX {
+    if length > value_bytes_max {
         return NextInInput::Request(MemcachedRequest { args, data: None, excess: length + 2, frame: None }, at);
     }
     let whole = at + length + 2;

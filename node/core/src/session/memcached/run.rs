@@ -8,7 +8,7 @@ use super::read::{self, MemcachedRequest, NextInInput};
 use super::{KeyCommand, Session, Step, binary, with_key_command};
 use crate::gateway::{self, PendingReply};
 use crate::job::{Job, JobState};
-use crate::memcached::{READ_END, READ_IN_RUN, TOO_LARGE_HINT, error_line, row_of};
+use crate::memcached::{READ_END, READ_IN_RUN, TOO_LARGE_HINT, VALUE_BYTES_MAX, error_line, row_of};
 use crate::node::Node;
 use crate::round::coordinator::Part;
 use crate::round::pipeline::{BYTES_MAX, Needs, PipelineReplies, Run, UNITS_MAX};
@@ -202,8 +202,8 @@ impl Session {
 
         while survey.units.len() < self.pipelining.window.unwrap_or(UNITS_MAX) {
             let next = match self.reading.is_binary() {
-                true => binary::next(&input[surveyed..], false),
-                false => read::next(&input[surveyed..], &mut 0),
+                true => binary::next(&input[surveyed..], VALUE_BYTES_MAX, false),
+                false => read::next(&input[surveyed..], VALUE_BYTES_MAX, &mut 0),
             };
             let NextInInput::Request(request, length) = next else { break };
 
