@@ -385,9 +385,9 @@ impl Budget {
         if keeps_all { ReclaimUrgency::DeadSpace } else { what }
     }
 
-    /// Returns the urgency `what`, or `DeadSpace` if protected entries leave no room for a write of `bytes`. Eviction is
-    /// then of no use, unless compaction shrinks them first.
-    fn useful_urgency(&self, writer: NamespaceId, bytes: u64, what: ReclaimUrgency) -> ReclaimUrgency {
+    /// Returns `false` if protected entries leave no room for a write of `bytes`. Eviction is then of no use, unless
+    /// compaction shrinks them first.
+    fn is_eviction_useful(&self, writer: NamespaceId, bytes: u64) -> bool {
         // The protected bytes leave out open and spare segments, and the heap pages that are charged ahead.
         let wanted = bytes.saturating_add(bytes.min(self.stripes as u64 * 8 * PAGE as u64));
         let exceeds = |protected: u64, max: u64| protected > 0 && protected.saturating_add(wanted) > max;
@@ -396,7 +396,7 @@ impl Budget {
         let exceeds_max = exceeds(self.unevictable(writer), soft(self.of(writer).max()));
         let exceeds_limit = exceeds(all_protected, self.arena.limit_bytes());
 
-        if (exceeds_max || exceeds_limit) && !overdraft::is_allowed() { ReclaimUrgency::DeadSpace } else { what }
+        !(exceeds_max || exceeds_limit) || overdraft::is_allowed()
     }
 
     /// Returns whether `stripe` holds at least its fair share of the namespace's evictable memory, to within one segment.
@@ -447,9 +447,25 @@ pub(crate) struct ReclaimProgress {
     steps: usize,
     /// Namespaces with at least this surplus have been tried and have nothing to reclaim.
     victims_below: u64,
+    is_evicting: bool,
 }
 
 impl ReclaimProgress {
+    /// Returns the urgency `what`, or `DeadSpace` if eviction is of no use for a write of `bytes`.
+    fn useful_urgency(
+        &mut self,
+        budget: &Budget,
+        writer: NamespaceId,
+        bytes: u64,
+        what: ReclaimUrgency,
+    ) -> ReclaimUrgency {
+        // Eviction finds protected entries in the policy's queues, which may use up the margin of the estimate. Stopping
+        // then would waste the evictions so far.
+        self.is_evicting = self.is_evicting || budget.is_eviction_useful(writer, bytes);
+
+        if self.is_evicting { what } else { ReclaimUrgency::DeadSpace }
+    }
+
     /// Starts a failed search again with one more limit lifted. Returns `false` if no overdraft allows that.
     pub(crate) fn restart_with_overdraft(&mut self) -> bool {
         *self = ReclaimProgress::default();
@@ -459,7 +475,7 @@ impl ReclaimProgress {
 
 impl Default for ReclaimProgress {
     fn default() -> ReclaimProgress {
-        ReclaimProgress { steps: 0, victims_below: u64::MAX }
+        ReclaimProgress { steps: 0, victims_below: u64::MAX, is_evicting: false }
     }
 }
 
@@ -575,7 +591,7 @@ impl Engine {
 
         let what = if step < PATIENT_STEPS { ReclaimUrgency::Now } else { ReclaimUrgency::Forced };
         let urgency =
-            self.budget.allowed_urgency(victim, namespace, self.budget.useful_urgency(namespace, bytes, what));
+            self.budget.allowed_urgency(victim, namespace, search.useful_urgency(&self.budget, namespace, bytes, what));
         let mut reclaimed = self.stripes[from].lock().reclaim(victim, now_ms, STEP_ENTRIES, urgency);
         if reclaimed.is_stuck {
             reclaimed = self.reclaim_anywhere(victim, now_ms, urgency);
@@ -616,7 +632,8 @@ impl Engine {
         let is_own = budget.must_give_itself(writer, bytes);
         let victim = if is_own { Some(writer) } else { budget.largest(writer, search.victims_below) };
         let Some(victim) = victim else { return false };
-        let urgency = budget.allowed_urgency(victim, writer, budget.useful_urgency(writer, bytes, ReclaimUrgency::Now));
+        let urgency =
+            budget.allowed_urgency(victim, writer, search.useful_urgency(budget, writer, bytes, ReclaimUrgency::Now));
 
         let is_first = budget.has_its_share(victim, stripe);
         if is_first && !locked.reclaim(victim, now_ms, STEP_ENTRIES, urgency).is_stuck {

@@ -28,8 +28,8 @@ const COUNT_MAX: usize = 10_000;
 /// Extra bytes reserved for each edit, because a small collection may be reallocated as a whole.
 const BLOCK_HEADROOM: usize = 1024;
 
-/// Size from which an edit reserves all of its memory at once, so that it evicts nothing unless it fits. That costs a lookup.
-const LARGE_EDIT_BYTES: usize = 16 << 10;
+/// Size from which a write reserves all of its memory at once, so that it evicts nothing unless it fits. That costs a lookup.
+pub(crate) const LARGE_EDIT_BYTES: usize = 16 << 10;
 
 /// The keyspace events of an edit, in order. Empty if the edit changed nothing.
 pub(super) type EventNames = &'static [&'static str];

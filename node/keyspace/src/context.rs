@@ -8,7 +8,8 @@ use super::{KeyPlace, Keyspace};
 use crate::events::{EventClass, KeyEvent};
 use crate::namespaces::Namespaces;
 use dcache_engine::{
-    Class, EntryRef, Guard, Kind, NamespaceId, OutOfMemory, Refused, Stream, StreamId, ValueRef, Writer, charge,
+    Class, ENTRY_OVERHEAD, EntryRef, Guard, Kind, NamespaceId, OutOfMemory, Refused, Stream, StreamId, ValueRef,
+    Writer, charge,
 };
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
@@ -272,6 +273,26 @@ impl<'a> Context<'a> {
         value_bytes: usize,
     ) -> Result<Guard<'a>, WireError> {
         self.reserve_and_lock_place(self.place_of(key), key, namespace, value_bytes)
+    }
+
+    /// Fails if a namespace has no room for all of its keys and values among `pairs`, so that a request that does not fit
+    /// writes and evicts nothing.
+    pub fn check_room<'k>(&self, pairs: impl Iterator<Item = (&'k [u8], &'k [u8])>) -> Result<(), WireError> {
+        let mut needs = Vec::new();
+        for (key, value) in pairs {
+            let namespace = self.namespace_of(key);
+            match needs.iter_mut().find(|(_, known, _)| *known == namespace) {
+                Some((_, _, bytes)) => *bytes += key.len() + value.len() + ENTRY_OVERHEAD as usize,
+                None => needs.push((key, namespace, value.len())),
+            }
+        }
+
+        for (key, namespace, bytes) in needs {
+            if self.keyspace.engine.may_lack_room(namespace, bytes as u64) {
+                drop(self.reserve_and_lock(key, namespace, bytes)?);
+            }
+        }
+        Ok(())
     }
 
     /// Like [`Context::reserve_and_lock`], but for a key in another `database`. This node must serve that key.

@@ -14,6 +14,7 @@ pub use compare::{delex, digest, is_comparison};
 pub use increx::increx;
 pub use many::{Msetex, msetex, msetnx};
 
+use crate::collection::LARGE_EDIT_BYTES;
 use crate::events::EventClass;
 use crate::fills::late_fill_error;
 use crate::number::{Extended, parse_integer};
@@ -246,8 +247,13 @@ pub fn setnx(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `MSET key value [key value ...]`.
 pub fn mset(context: &mut Context<'_>) -> Result<(), WireError> {
-    for at in (1..context.args.len()).step_by(2) {
-        store(context, context.arg(at), context.arg(at + 1), None)?;
+    let pairs = || (1..context.args.len()).step_by(2).map(|at| (context.arg(at), context.arg(at + 1)));
+    if context.args.iter().map(<[u8]>::len).sum::<usize>() >= LARGE_EDIT_BYTES {
+        context.check_room(pairs())?;
+    }
+
+    for (key, value) in pairs() {
+        store(context, key, value, None)?;
     }
     context.reply.ok();
     Ok(())

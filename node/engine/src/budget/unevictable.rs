@@ -24,6 +24,15 @@ impl Engine {
         if is_overdrawn { used } else { used.saturating_sub(evictable) }
     }
 
+    /// Returns `false` if writes of `bytes` in total to `namespace` certainly fit after evictions. Takes no lock.
+    pub fn may_lack_room(&self, namespace: NamespaceId, bytes: u64) -> bool {
+        let budget = &self.budget;
+        let wanted = 2 * (bytes + budget.segment_bytes_max);
+        let all_unevictable: u64 = budget.ids().map(|id| budget.unevictable(id)).sum();
+
+        wanted > self.bytes_below_max(namespace) || all_unevictable + wanted > self.limit_bytes() / 2
+    }
+
     /// Returns the bytes by which a namespace's unevictable memory exceeds the part of its maximum that writes may use.
     pub fn overdrawn_bytes(&self, namespace: NamespaceId) -> u64 {
         self.budget.unevictable(namespace).saturating_sub(soft(self.budget.of(namespace).max()))

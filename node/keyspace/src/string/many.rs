@@ -56,19 +56,7 @@ pub fn msetex(context: &mut Context<'_>) -> Result<(), WireError> {
         return Ok(());
     }
 
-    // Check each namespace for room first, so that a request that does not fit writes nothing.
-    let mut needs = Vec::new();
-    for (key, value) in pairs() {
-        let namespace = context.namespace_of(key);
-        match needs.iter_mut().find(|(_, known, _)| *known == namespace) {
-            Some((_, _, bytes)) => *bytes += key.len() + value.len() + ENTRY_OVERHEAD as usize,
-            None => needs.push((key, namespace, value.len())),
-        }
-    }
-    for (key, namespace, bytes) in needs {
-        drop(context.reserve_and_lock(key, namespace, bytes)?);
-    }
-
+    context.check_room(pairs())?;
     for (written, (key, value)) in pairs().enumerate() {
         let namespace = context.namespace_of(key);
         let mut guard = context.reserve_and_lock(key, namespace, value.len())?;
@@ -144,6 +132,7 @@ fn claim_one_by_one(context: &Context<'_>, pairs: &[(&[u8], &[u8])]) -> Result<b
         return Ok(false);
     }
 
+    context.check_room(pairs.iter().copied())?;
     for (written, (key, value)) in pairs.iter().enumerate() {
         let namespace = context.namespace_of(key);
         let expires_at_ms = context.expiry_of_write(namespace, None);
