@@ -435,7 +435,7 @@ impl Invalidations {
     }
 
     #[cold]
-    fn verdict_of_prefixes(&self, database: u16, key: &[u8], tags: Tags<'_>) -> Validity {
+    pub(crate) fn verdict_of_prefixes(&self, database: u16, key: &[u8], tags: Tags<'_>) -> Validity {
         let logical_time = tags.logical_time().unwrap_or(0);
         let prefixes = self.prefixes.read();
         prefixes.verdict(database, key, logical_time).max(prefixes.verdict(EVERY_DATABASE, key, logical_time))

@@ -220,8 +220,8 @@ pub trait Journal: Send + Sync + Debug {
         0
     }
 
-    /// Returns whether `slot` is being loaded from a file. Nothing expires there, because a later part of the file may
-    /// extend a TTL. Called under the stripe lock, like [`Journal::is_held`].
+    /// Returns whether `slot` is being loaded from a file. Nothing expires there or is invalidated by a tag, because a
+    /// later change may extend a TTL or remove a tag. Called under the stripe lock, like [`Journal::is_held`].
     fn is_loading(&self, slot: u16) -> bool {
         let _ = slot;
         false

@@ -14,7 +14,8 @@
 //!
 //! A file holds the changes that were made while it was written, and they may extend a TTL or edit a key that has
 //! expired since. Nothing in the partition therefore expires until the whole file is loaded. An expired value is left
-//! out unless its TTL is extended later, so that it takes no memory from the live ones.
+//! out unless its TTL is extended later, so that it takes no memory from the live ones. The same holds for a value with an
+//! invalidated tag, which may have been removed before its invalidation.
 //!
 //! [`dcache_cluster::disk_recovery`] chooses the node that recovers a partition, and the caller reads the files.
 
@@ -88,7 +89,7 @@ pub struct SavedAs<'a> {
     pub is_of_earlier_release: bool,
     /// The namespaces that were not logged yet when the effects were saved.
     pub unlogged: &'a [String],
-    /// A function that returns whether a later effect may extend the TTL of the key with the given hash.
+    /// A function that returns whether a later effect may extend the TTL or change the tags of the key with a hash.
     pub is_renewed: &'a dyn Fn(u64) -> bool,
 }
 
@@ -146,9 +147,9 @@ impl<'a> Loader<'a> {
             return Omissions::None;
         }
 
-        if self.replicator.has_expired(view, (database, key), effect.value_expires_at_ms(), now_ms)
-            && !(self.saved_as.is_renewed)(engine.hash(database, key))
-        {
+        let SavedAs { logical_time, is_renewed, .. } = self.saved_as;
+        let is_renewed = || is_renewed(engine.hash(database, key));
+        if self.replicator.has_expired(view, (database, key), effect.value_expires_at_ms(), now_ms) && !is_renewed() {
             self.applier.apply((Tags::NONE, Effect::Remove { database, slot, key }));
             return Omissions::None;
         }
@@ -162,13 +163,13 @@ impl<'a> Loader<'a> {
             return omissions;
         }
 
-        let (cause, omissions) =
-            match self.applier.apply_saved((tags, effect), self.saved_as.logical_time, !is_complete) {
-                Loaded::Done => return Omissions::None,
-                Loaded::Unverified => (LossCause::Unverified, Omissions::Unverified),
-                Loaded::NoMemory if protected_namespace(view, &effect).is_some() => return Omissions::NoMemory,
-                Loaded::NoMemory => (LossCause::NoMemory, Omissions::None),
-            };
+        let (cause, omissions) = match self.applier.apply_saved((tags, effect), logical_time, !is_complete, is_renewed)
+        {
+            Loaded::Done => return Omissions::None,
+            Loaded::Unverified => (LossCause::Unverified, Omissions::Unverified),
+            Loaded::NoMemory if protected_namespace(view, &effect).is_some() => return Omissions::NoMemory,
+            Loaded::NoMemory => (LossCause::NoMemory, Omissions::None),
+        };
 
         lost_keys.add(cause, u64::from(effect.ends_value()));
         replication.write_log.note_omission(kind);

@@ -187,12 +187,13 @@ pub(super) enum Loaded {
 
 impl Applier<'_> {
     /// Applies an effect from a file that was started at the invalidation time `saved_at`. Key records apply only if
-    /// `may_lack_deletions` is set.
+    /// `may_lack_deletions` is set. `may_be_retagged` returns whether a later effect may change the key's tags.
     pub(super) fn apply_saved(
         &mut self,
         (tags, effect): (Tags<'_>, Effect<'_>),
         saved_at: u64,
         may_lack_deletions: bool,
+        may_be_retagged: impl FnOnce() -> bool,
     ) -> Loaded {
         let is_value =
             matches!(effect, Effect::Set { .. } | Effect::Block { .. } | Effect::Elements { .. } | Effect::Part { .. });
@@ -202,9 +203,16 @@ impl Applier<'_> {
         };
         let may_lack_deletions = may_lack_deletions && !is_broken(Rule::KeyRecordsApplyToFiles);
         let checked = self.engine.lock(slot).check_saved(database, key, tags, saved_at, may_lack_deletions);
-        if let SavedEntry::Valid(tags) = &checked {
+
+        let kept_tags = match &checked {
+            SavedEntry::Valid(tags) => Some(tags),
+            SavedEntry::TagInvalidated(tags) => may_be_retagged().then_some(tags),
+            SavedEntry::Invalidated | SavedEntry::Unverified => None,
+        };
+        if let Some(tags) = kept_tags {
             return if self.apply((Tags::of_entry(tags), effect)) { Loaded::Done } else { Loaded::NoMemory };
         }
+
         // Also remove any older value that was loaded earlier from the same file.
         self.apply((Tags::NONE, Effect::Remove { database, slot, key }));
         if checked == SavedEntry::Unverified { Loaded::Unverified } else { Loaded::Done }

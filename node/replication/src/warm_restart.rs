@@ -129,7 +129,8 @@ impl Replicator<'_> {
         let now_ms = self.unix_ms();
         let mut applier = Applier::new(self.engine, &view, now_ms, partition, self.config.id);
         effect::decode_chunk(chunk).all(|tagged| {
-            let loaded = applier.apply_saved(tagged, logical_time, false);
+            // The primary's log has the later changes of tags, and the removals of the entries that stay invalid.
+            let loaded = applier.apply_saved(tagged, logical_time, false, || true);
             if loaded == Loaded::Unverified
                 && let Some(awaited) = partition.awaited.lock().as_mut()
             {

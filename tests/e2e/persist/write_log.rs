@@ -192,6 +192,57 @@ fn stop_saves_keys_that_have_just_become_logged() {
 }
 
 #[test]
+fn replay_applies_invalidations_to_the_tags_of_their_time() {
+    let before = [
+        "SET job:saved 1 TAGS 1 draft",
+        "SET job:stays 1 TAGS 1 draft",
+        "SET job:soft 1 TAGS 1 old",
+        "SET job:retagged 1 TAGS 1 final",
+    ];
+    let after = [
+        "HSET job:logged first 1",
+        "TAG ADD job:logged draft",
+        "HSET job:logged second 2",
+        "TAG REMOVE job:logged draft",
+        "TAG REMOVE job:saved draft",
+        "TAG REMOVE job:soft old",
+        "TAG ADD job:stays other",
+        "TAG ADD job:retagged draft",
+        "INVALIDATE TAG draft",
+        "INVALIDATE SOFT TAG old",
+        "HSET job:logged third 3",
+    ];
+    let run = |client: &mut RespClient, lines: &[&str]| {
+        for line in lines {
+            let reply = client.request(&line.split(' ').collect::<Vec<_>>());
+            assert!(!reply.starts_with('-'), "{line}: {reply}");
+        }
+    };
+
+    for is_member in [false, true] {
+        let home = Home::new();
+        let (mut node, mut client) = with_log(&home, &[]);
+        if is_member {
+            node = formed(&home, vec![node], 0).remove(0);
+            client = connect(&node);
+        }
+
+        run(&mut client, &before);
+        run(&mut client, &["BGREWRITEAOF"]);
+        let is_rewritten = |info: String| info.contains("aof_rewrite_in_progress:0").then_some(());
+        wait_until("the files have the keys", || is_rewritten(client.request(&["INFO", "persistence"])));
+        run(&mut client, &after);
+        drop(node);
+
+        let node = start(&home, &[]);
+        let mut client = connect(&node);
+        let values = client.request(&["MGET", "job:saved", "job:soft", "job:stays", "job:retagged"]);
+        assert_eq!(values, "*4\r\n$1\r\n1\r\n$1\r\n1\r\n$-1\r\n$-1\r\n", "member: {is_member}");
+        assert_eq!(client.request(&["HLEN", "job:logged"]), ":3\r\n", "member: {is_member}");
+    }
+}
+
+#[test]
 fn torn_tail_is_cut_off() {
     let home = Home::new();
     let (node, mut client) = with_log(&home, &[]);

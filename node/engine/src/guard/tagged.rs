@@ -227,6 +227,7 @@ impl Guard<'_> {
                 Ok(found)
             }
             Validity::Stale if expires_at_ms <= now_ms => Ok(found),
+            Validity::Stale if self.stripe.may_be_retagged(self.slot, found.word) => Err((hash, there, false)),
             Validity::Stale if self.stripe.role(self.slot) != SlotRole::Kept => {
                 let written = self.write_expiry((database, key, hash), &found, Some(now_ms), now_ms);
                 self.stripe.leases.end(hash);

@@ -12,7 +12,10 @@ use std::sync::atomic::Ordering::Acquire;
 pub enum SavedEntry {
     /// The entry may be loaded, with these encoded tags.
     Valid(Vec<u8>),
-    /// The entry has been invalidated.
+    /// One of the entry's tags has been invalidated. If a later change may remove that tag, the entry must be loaded with
+    /// these encoded tags, which keep it invalid otherwise.
+    TagInvalidated(Vec<u8>),
+    /// The entry has been invalidated, whatever its tags.
     Invalidated,
     /// Records that could apply to the entry have been discarded.
     Unverified,
@@ -39,14 +42,21 @@ impl Invalidations {
         };
 
         let archive = self.archive.read();
-        if by_tags.max(by_prefixes) == Validity::Dead
+        if by_prefixes == Validity::Dead
             || archive.has_prefix_of(database, key, valid_at)
             || (may_lack_deletions && archive.has_key(|| KeyHash::of(slot, database, key), saved_at))
         {
             return SavedEntry::Invalidated;
         }
-        if valid_at < archive.prefix_floor() || (is_tagged && valid_at < self.floor.load(Acquire)) {
-            return SavedEntry::Unverified;
+
+        let is_unverified = valid_at < archive.prefix_floor() || (is_tagged && valid_at < self.floor.load(Acquire));
+        match (by_tags, is_unverified) {
+            (Validity::Dead, false) => {
+                return SavedEntry::TagInvalidated(with_item(encode(own, tags.hashes()), tags.item()));
+            }
+            (Validity::Dead, true) => return SavedEntry::Invalidated,
+            (_, true) => return SavedEntry::Unverified,
+            (_, false) => {}
         }
 
         let checked = match () {

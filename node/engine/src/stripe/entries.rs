@@ -269,6 +269,9 @@ impl Stripe {
         if cause == Cause::Expired && self.is_loading(slot) {
             return false;
         }
+        if cause == Cause::Invalidated && self.may_be_retagged(slot, word) {
+            return false;
+        }
 
         if cause == Cause::Evicted && self.is_preserving() {
             self.preserve(slot, hash, Some(word));
@@ -287,7 +290,7 @@ impl Stripe {
         may
     }
 
-    /// Returns whether `slot` is being loaded from a file, which suspends expiry.
+    /// Returns whether `slot` is being loaded from a file, which suspends expiry and invalidation by tag.
     pub fn is_loading(&self, slot: u16) -> bool {
         self.watch.journal.get().is_some_and(|journal| journal.is_loading(slot))
     }

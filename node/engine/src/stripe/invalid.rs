@@ -78,6 +78,18 @@ impl Stripe {
         self.verdict(bytes, layout) == Validity::Dead
     }
 
+    /// Returns whether an invalid entry must stay as it is, because its slot is being loaded and a later change may remove
+    /// the tag that makes it invalid.
+    #[cold]
+    pub fn may_be_retagged(&self, slot: u16, word: Word) -> bool {
+        let bytes = self.bytes_at(word);
+        let layout = Layout::read(bytes);
+        let by_prefixes =
+            || self.invalidations.verdict_of_prefixes(layout.database(bytes), &bytes[layout.key()], layout.tags(bytes));
+
+        self.is_loading(slot) && by_prefixes() == Validity::Lives
+    }
+
     /// Returns whether an entry is tagged and must be hidden, because this node may have missed invalidations.
     pub fn is_hidden(&self, bytes: &[u8], layout: &Layout) -> bool {
         let is_tagged = || layout.tags(bytes).hashes().len() > 0;
@@ -211,7 +223,7 @@ impl Stripe {
                 self.count_gone(slot, hash, word, Cause::Invalidated);
                 self.remove(slot, &Found { place, word, layout });
             } else if self.role(slot) != SlotRole::Kept {
-                // The journal rejects changes while the slot is being handed over, so retry in another pass.
+                // Entries stay while the slot is being handed over or loaded, so retry in another pass.
                 self.sweep_invalid_again();
             }
         }

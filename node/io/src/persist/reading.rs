@@ -206,7 +206,7 @@ impl Store {
     ) -> Option<Omissions> {
         let replicator = self.core.replicator();
 
-        // Most files have no expired keys, and need not be read twice.
+        // Most files have no expired or invalidated keys, and need not be read twice.
         let renewed_in_file = LazyCell::new(|| self.renewals_in(partition));
         let is_renewed =
             &|hash| renewed_later.contains(hash) || renewed_in_file.as_ref().is_none_or(|it| it.contains(hash));
@@ -240,7 +240,7 @@ impl Store {
         Some(omissions)
     }
 
-    /// Returns the keys whose TTL the partition's file extends, or `None` if it cannot be read.
+    /// Returns the keys that the partition's file renews, or `None` if it cannot be read.
     fn renewals_in(&self, partition: PartitionId) -> Option<Renewals> {
         let mut renewals = Renewals::default();
         let survey = |_: &FileHead, frame: &[u8]| self.core.replicator().survey_chunk(&mut renewals, frame);

@@ -1,7 +1,7 @@
 //! Applies the write log to the partitions that have been loaded from their files.
 //!
-//! The log is read twice. The [`Survey`] finds the mini-transactions that never ended, and the keys whose TTL is
-//! extended. The [`Replay`] then applies each effect that is newer than its partition's file.
+//! The log is read twice. The [`Survey`] finds the mini-transactions that never ended, and the keys that are
+//! renewed. The [`Replay`] then applies each effect that is newer than its partition's file.
 
 use super::record::{self, Record};
 use crate::disk_recovery::{Loader, SavedAs};
@@ -15,9 +15,10 @@ use std::collections::BTreeSet;
 /// Number of effects whose keys are prefetched together.
 const PREFETCHED: usize = 32;
 
-/// The hashes of the keys whose TTL a later effect extends or removes.
+/// The hashes of the keys whose TTL a later effect extends or removes, or whose tags it changes.
 ///
-/// Any other value that has expired is not worth loading. It would take memory until its partition is served.
+/// Any other value that has expired or has an invalidated tag is not worth loading. It would take memory until its
+/// partition is served.
 #[derive(Debug, Default)]
 pub struct Renewals(BTreeSet<u64>);
 
@@ -80,11 +81,17 @@ impl Replicator<'_> {
     }
 
     fn note_renewal(&self, renewals: &mut Renewals, effect: Effect<'_>) {
-        if let Effect::Expiry { database, key, expires_at_ms, .. } = effect
-            && !self.has_expired(&self.view(), (database, key), expires_at_ms, self.unix_ms())
-        {
-            renewals.0.insert(self.engine.hash(database, key));
-        }
+        let (database, key) = match effect {
+            Effect::Expiry { database, key, expires_at_ms, .. }
+                if !self.has_expired(&self.view(), (database, key), expires_at_ms, self.unix_ms()) =>
+            {
+                (database, key)
+            }
+            Effect::Tags { database, key, .. } => (database, key),
+            _ => return,
+        };
+
+        renewals.0.insert(self.engine.hash(database, key));
     }
 
     /// Applies the batch of the log that starts at the offset `start`. All partitions must be loading.
