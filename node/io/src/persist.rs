@@ -310,7 +310,11 @@ impl Store {
     /// Returns a command to propose if partitions have been loaded and are ready to be served.
     pub fn step(&self, metadata: &Metadata) -> Option<Command> {
         self.retry_unreadable();
-        self.core.replication().disk_writes.set_optional(self.has_nothing_to_reload(metadata));
+
+        // A checkpoint in progress has just cleared the flag.
+        if let Some(_writing) = self.writing.try_lock() {
+            self.core.replication().disk_writes.set_optional(self.has_nothing_to_reload(metadata));
+        }
 
         let mut command = None;
         if self.is_registered(metadata) && self.follow_split(metadata).is_ok() && self.fold_log(metadata) {

@@ -185,6 +185,9 @@ impl Store {
     ) -> io::Result<()> {
         debug_assert!(self.writing.is_locked(), "partition files are written under the `writing` lock");
 
+        // The log follows the node's view, which can be newer than the metadata of the disk thread.
+        self.core.replication().disk_writes.set_optional(false);
+
         let is_logging = self.write_log().is_on();
         if is_logging {
             self.core.saves().begin_rewrite(self.monotonic());

@@ -239,6 +239,7 @@ mod tests {
     use dcache_core::{ListenerKind, ReplyOutcome, Session, Step};
     use dcache_protocol::{Consistency, Persist};
     use dcache_replication::commit_wait::HeldReplies;
+    use dcache_replication::disk_writes::Until;
     use std::path::Path;
 
     fn start(disk: Option<Arc<FlakyDisk>>, dir: &Path, count: u64) -> (Arc<Store>, Metadata) {
@@ -309,6 +310,28 @@ mod tests {
         store.step(&store.core.view().metadata);
         assert_eq!(invalidate(&store, "a"), "+OK\r\n");
         assert_eq!(keys_after_power_failure(&disk, dir.path()), ":0\r\n:1\r\n");
+    }
+
+    #[test]
+    fn replies_await_the_disk_once_the_log_is_live() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (store, outdated) = start(None, dir.path(), 1);
+        store.step(&outdated);
+
+        let mut logged = outdated.clone();
+        logged.namespaces.values_mut().for_each(|spec| spec.persist = Some(Persist::Log));
+        logged.epoch.0 += 1;
+        store.core.publish(Arc::new(logged), None);
+        store.core.maintain(0, 1);
+
+        let disk_writes = &store.core.replication().disk_writes;
+        for _ in 0..2 {
+            store.step(&outdated);
+            assert!(store.is_log_live());
+
+            store.enqueue(|_| {});
+            assert!(disk_writes.wait(Until::Written, 0..0).is_some());
+        }
     }
 
     #[test]

@@ -117,6 +117,7 @@ impl Store {
     pub(super) fn has_nothing_to_reload(&self, metadata: &Metadata) -> bool {
         !metadata.is_formed()
             && metadata.saves_only_at_stop()
+            && !self.dir.has_log()
             && metadata.table.iter().all(|config| config.disk_recovery.is_none())
             && self.core.replication().clean.is_empty()
     }
