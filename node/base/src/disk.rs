@@ -45,6 +45,10 @@ pub trait Disk: Debug + Send + Sync {
     /// Makes the contents of a file durable that another process has written.
     fn sync_file(&self, path: &Path) -> io::Result<()>;
 
+    /// Makes later reads of a file that another process has written return what is on the disk. After a failed sync,
+    /// Linux keeps serving the lost pages from its cache, and reports later syncs as successful.
+    fn forget_cached(&self, _path: &Path) {}
+
     /// Returns the free and the total bytes of the file system that holds `dir`, if known.
     fn space(&self, dir: &Path) -> Option<(u64, u64)>;
 
@@ -182,11 +186,23 @@ impl Disk for LocalDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        File::open(dir)?.sync_all()
+        match File::open(dir)?.sync_all() {
+            // Some file systems cannot sync a directory. Redis and PostgreSQL accept that too.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+            result => result,
+        }
     }
 
     fn sync_file(&self, path: &Path) -> io::Result<()> {
         File::open(path)?.sync_data()
+    }
+
+    fn forget_cached(&self, path: &Path) {
+        // The read reports a file that cannot be opened. Pages whose sync fails are dropped like the others.
+        if let Ok(file) = File::open(path) {
+            let _ = file.sync_data();
+            file.drop_cached_pages();
+        }
     }
 
     fn space(&self, dir: &Path) -> Option<(u64, u64)> {
@@ -215,6 +231,11 @@ impl WritableFile for File {
         // Linux starts to write the dirty pages that it is asked to drop.
         self.drop_cached_pages();
     }
+}
+
+/// Returns whether `error` means that the disk or the user's quota is full.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Turns the error `NotFound`, and no other, into `None`.

@@ -37,8 +37,9 @@ impl LogDirectory {
         Ok(names.map(|name| name.to_string_lossy().into_owned()).collect())
     }
 
-    /// Reads a whole file. Returns `None` if it does not exist.
+    /// Reads a whole file as it is on the disk. Returns `None` if it does not exist.
     pub(crate) fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        self.disk.forget_cached(&self.path(name));
         self.disk.read(&self.path(name))
     }
 

@@ -72,7 +72,7 @@ impl InvalidationLog {
 
     /// Returns all records, or `None` if the file is missing, empty or corrupt. Fails if it cannot be read.
     ///
-    /// A truncated last record is ignored: a crash interrupted its write, so it was never acknowledged.
+    /// A torn end is ignored, because it was never synced. It is a bad record that only zeros follow.
     pub fn read(&self) -> io::Result<Option<Vec<Vec<u8>>>> {
         let Some(file) = unless_missing(self.disk.open(&self.path))? else { return Ok(None) };
         let mut bytes = Vec::new();
@@ -86,8 +86,9 @@ impl InvalidationLog {
         while let Some((length, after)) = rest.split_first_chunk::<4>() {
             let Some((sum, after)) = after.split_first_chunk::<4>() else { break };
             let Some((record, after)) = after.split_at_checked(u32::from_le_bytes(*length) as usize) else { break };
-            if crc32fast::hash(record).to_le_bytes() != *sum {
-                return None;
+            if record.is_empty() || crc32fast::hash(record).to_le_bytes() != *sum {
+                let is_torn = after.iter().all(|byte| *byte == 0);
+                return (is_torn && !records.is_empty()).then_some(records);
             }
 
             // At the first start with a key, the records are still unencrypted. Decoding rejects any other bytes.
@@ -252,6 +253,10 @@ mod tests {
         let whole = fs::read(&path).expect("there");
         fs::write(&path, &whole[..whole.len() - 1]).expect("written");
         assert_eq!(read().expect("whole"), [&b"all"[..], b"first"]);
+        for zeros in [3, 14] {
+            fs::write(&path, [&whole[..whole.len() - zeros], &[0; 100]].concat()).expect("written");
+            assert_eq!(read().expect("whole"), [&b"all"[..], b"first"]);
+        }
         let mut flipped = whole.clone();
         flipped[FIRST.len() + 9] ^= 1;
         fs::write(&path, &flipped).expect("written");

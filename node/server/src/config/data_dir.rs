@@ -197,7 +197,10 @@ impl Identity {
         };
 
         fs::create_dir_all(dir).map_err(|e| failed("create data directory", e))?;
-        keep_private(dir).map_err(|e| failed("restrict permissions in", e))?;
+        // Some file systems have no permissions.
+        if let Err(error) = keep_private(dir) {
+            tracing::warn!("cannot restrict the permissions of the files in {}: {error}", dir.display());
+        }
         let lock = lock(dir)?;
 
         let path = dir.join("node.json");

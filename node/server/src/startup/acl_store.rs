@@ -101,5 +101,9 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     let name = path.file_name().and_then(|name| name.to_str()).ok_or(io::ErrorKind::InvalidFilename)?;
     replace_file(dir, name, text.as_bytes())?;
 
-    before.map_or(Ok(()), |before| fs::set_permissions(&path, before.permissions()))
+    if let Some(before) = before {
+        // Some file systems have no permissions. Elsewhere, a failure leaves the file private.
+        let _ = fs::set_permissions(&path, before.permissions());
+    }
+    Ok(())
 }

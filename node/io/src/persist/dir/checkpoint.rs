@@ -164,6 +164,11 @@ impl StoreDir {
         SegmentReader::open(&*self.disk, &self.dir.join(id.file_name()), id, self.key.as_ref())
     }
 
+    /// Makes later reads of a segment return what is on the disk.
+    pub fn forget_cached_segment(&self, id: SegmentId) {
+        self.disk.forget_cached(&self.dir.join(id.file_name()));
+    }
+
     /// Makes a segment of an earlier process durable.
     pub fn sync_segment(&self, id: SegmentId) -> io::Result<()> {
         self.disk.sync_file(&self.dir.join(id.file_name()))

@@ -81,9 +81,9 @@ impl Store {
         if let Err(error) = result.and_then(|()| self.drop_log()) {
             if !has_failed && !self.is_ending.load(Relaxed) {
                 self.counts.errors.fetch_add(1, Relaxed);
-                let hint = match error.kind() {
-                    io::ErrorKind::StorageFull => "free some disk space",
-                    _ => "to continue with the intact part: dcache node discard-files",
+                let hint = match dcache_base::disk::is_full(&error) {
+                    true => "free some disk space",
+                    false => "to continue with the intact part: dcache node discard-files",
                 };
                 tracing::error!(
                     "cannot recover the write log: {error}; retrying, unless other nodes have its partitions; {hint}"

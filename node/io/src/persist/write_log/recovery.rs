@@ -87,6 +87,11 @@ impl Store {
     }
 
     fn survey_log(&self, manifest: &Manifest) -> io::Result<IntactLog> {
+        // New records must not follow some that exist only in the page cache.
+        for segment in self.dir.segments(manifest)? {
+            self.dir.forget_cached_segment(segment);
+        }
+
         let mut survey = Survey::default();
         let replicator = self.core.replicator();
         let (end, is_whole) = self.find_end(manifest, |_, batch| replicator.survey_batch(&mut survey, batch))?;
@@ -138,6 +143,7 @@ impl Store {
         let segments = self.dir.segments(manifest)?;
         let mut offset = manifest.start;
         let mut is_damaged = false;
+        let mut is_torn = false;
 
         for (index, segment) in segments.iter().enumerate() {
             let mut reader = self.dir.open_segment(*segment)?;
@@ -154,13 +160,24 @@ impl Store {
             if offset >= end {
                 return Ok(());
             }
-            is_damaged = is_damaged || (offset != next && reader.proves_sync_beyond(offset)?);
+            if offset != next
+                && let Some(synced) = reader.synced_in_rest()?
+            {
+                is_damaged |= synced > offset;
+                is_torn = true;
+            }
         }
 
-        match is_damaged || offset < manifest.synced || end != u64::MAX && offset < end {
-            true => Err(io::Error::other(format!("it is damaged or incomplete at offset {offset}"))),
-            false => Ok(()),
+        if is_damaged || offset < manifest.synced || (end != u64::MAX && offset < end) {
+            return Err(io::Error::other(format!("it is damaged or incomplete at offset {offset}")));
         }
+        if is_torn {
+            tracing::warn!(
+                "the write log is cut off at offset {offset}, where it is incomplete; unless a crash interrupted a write \
+                 there, the file was truncated and later writes are lost"
+            );
+        }
+        Ok(())
     }
 
     /// Returns `false` if a file is unreadable or does not fit in memory, which the directory then reports.

@@ -218,11 +218,6 @@ impl SegmentReader {
         self.synced
     }
 
-    /// Returns whether any frame after the last one that was read says that the log was synced beyond `offset`.
-    pub fn proves_sync_beyond(self, offset: u64) -> io::Result<bool> {
-        Ok(self.synced_in_rest()?.is_some_and(|synced| synced > offset))
-    }
-
     /// Returns the highest synced offset among the frames after the last one that was read, or 0 if none is intact.
     /// Returns `None` if the file has no further bytes.
     pub fn synced_in_rest(mut self) -> io::Result<Option<u64>> {
@@ -285,7 +280,7 @@ mod tests {
             offset += batch.len() as u64;
             count += 1;
         }
-        (count, reader.proves_sync_beyond(offset).expect("readable"))
+        (count, reader.synced_in_rest().expect("readable") > Some(offset))
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! therefore have a *reserve*: a file whose blocks are overwritten if no new ones are available. The replaced file
 //! becomes the next reserve.
 
-use dcache_base::disk::{Disk, LocalDisk};
+use dcache_base::disk::{Disk, LocalDisk, is_full};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
@@ -31,7 +31,7 @@ pub(crate) fn replace_file(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<(
     let temporary = dir.join(format!("{name}.tmp"));
 
     match File::create(&temporary).and_then(|file| write_whole(file, bytes)) {
-        Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+        Err(error) if is_full(&error) => {
             write_into_reserve(dir, &path, &temporary, bytes).map_err(|_| error)?;
         }
         result => result?,

@@ -124,8 +124,8 @@ fn segments_read_the_same_once_encrypted() {
             records.extend_from_slice(batch);
         }
 
-        let is_damaged = reader.proves_sync_beyond(SEGMENT.start + records.len() as u64).expect("readable");
-        let proofs = [89, 90, 109, 110].map(|offset| open().proves_sync_beyond(offset).expect("readable"));
+        let is_damaged = reader.synced_in_rest().expect("readable") > Some(SEGMENT.start + records.len() as u64);
+        let proofs = [89, 90, 109, 110].map(|offset| open().synced_in_rest().expect("readable") > Some(offset));
         (records, is_damaged, proofs)
     };
     check(&format!("kept/first/{}", SEGMENT.file_name()), &fs::read(&path).expect("readable"), read);
