@@ -120,6 +120,8 @@ pub struct SaveState {
     pub running: Option<SaveCause>,
     /// Number of saves that have fixed their point in time.
     pub frozen: u64,
+    /// Whether `BGSAVE` was refused, and no RDB file has been written since.
+    pub is_bgsave_refused: bool,
     /// The error of the last save, if it failed.
     pub error: Option<String>,
     /// The monotonic time and the Unix time of the last successful save, or of the start.
@@ -174,6 +176,7 @@ impl SaveState {
         match result {
             Ok(changes) => {
                 self.saves.has_failed = false;
+                self.is_bgsave_refused &= self.settings.as_ref().is_none_or(|it| it.without_dump.is_some());
                 self.saved_at = now;
                 self.saved_unix_ms = Some(unix_ms);
                 self.saved_changes = changes;

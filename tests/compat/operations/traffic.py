@@ -59,8 +59,8 @@ def send(deployment, write):
 
 
 def handle_error(deployment, write, error):
-    # dcache saves a flush before it replies, even without a log.
-    is_unsaved_flush = deployment.disk.is_full and write.commands[0][0].startswith("FLUSH")
+    # dcache saves FLUSHALL before it replies, even without a log.
+    is_unsaved_flush = deployment.disk.is_full and write.commands[0][0] == "FLUSHALL"
     if str(error).startswith("TIMEOUT") and (deployment.log_may_fail or is_unsaved_flush):
         deployment.note("write with an unknown outcome", error)
         resolve_outcome(deployment, write)

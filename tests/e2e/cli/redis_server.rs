@@ -2,7 +2,9 @@
 
 mod access;
 mod directives;
+mod disk_errors;
 mod export;
+mod files;
 mod first_import;
 mod maxmemory;
 mod saves;

@@ -128,7 +128,11 @@ fn import_dump(app: &App, redis: &RedisConfig, request: ImportRequest<'_>) -> st
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
     let imported = runtime.block_on(dcache_transfer::import::import_at_startup(app, redis, request));
-    imported.map_err(|error| [error.message].into_iter().chain(error.why).collect::<Vec<_>>().join(": "))
+
+    imported.map_err(|error| {
+        let problem = [error.message].into_iter().chain(error.why).collect::<Vec<_>>().join(": ");
+        [problem].into_iter().chain(error.hints).collect::<Vec<_>>().join("; ")
+    })
 }
 
 /// Returns the value of a flag that takes no value, or `None` if neither the flag nor its `variable` is set.

@@ -75,12 +75,23 @@ fn other(text: &str) -> WireError {
     WireError::Other(format!("ERR {text}"))
 }
 
-/// Asks for a save, and returns its number. Fails if one is in progress.
-fn request_save(context: &mut CommandContext<'_>, cause: SaveCause) -> Result<u64, WireError> {
+/// Fails if this node writes no RDB file.
+fn require_dump(context: &CommandContext<'_>) -> Result<(), WireError> {
     let settings = context.node.saves().settings().filter(|_| !context.view.metadata.is_formed());
     let Some(settings) = settings else { return Err(server::refusal(context)) };
-    if let Some(why) = settings.without_dump {
-        return Err(other(&format!("no RDB file is written, because {why}; use dcache snapshot create")));
+
+    match settings.without_dump {
+        Some(why) => Err(other(&format!("no RDB file is written, because {why}; use dcache snapshot create"))),
+        None => Ok(()),
+    }
+}
+
+/// Asks for a save, and returns its number. Fails if one is in progress.
+fn request_save(context: &mut CommandContext<'_>, cause: SaveCause) -> Result<u64, WireError> {
+    if let Err(error) = require_dump(context) {
+        // `redis-cli` exits with 0 after an error reply, so backup jobs rely on the status in INFO.
+        context.node.saves().update(|state| state.is_bgsave_refused |= cause == SaveCause::Background);
+        return Err(error);
     }
 
     context.node.saves().update(|state| {

@@ -85,6 +85,12 @@ impl Store {
         }
     }
 
+    /// Returns whether a standalone node has loaded all of its files, and its write log, if any, covers all logged keys.
+    pub fn has_saved_all_keys(&self) -> bool {
+        let is_logged = !self.write_log().is_on() || self.is_log_complete();
+        self.require_all_loaded().is_ok() && self.unreadable().is_none() && is_logged
+    }
+
     /// Brings the node's own files up to date, so that a restart recovers at least the present state.
     pub fn save_now(&self) -> io::Result<()> {
         self.require_all_loaded()?;

@@ -325,10 +325,8 @@ mod tests {
     }
 
     #[test]
-    fn slow_flush_restores_a_state_that_existed() {
-        for (has_time_to_save, expected) in
-            [(false, ":1\r\n+OK\r\n$3\r\nold\r\n"), (true, ":0\r\n+OK\r\n$3\r\nnew\r\n")]
-        {
+    fn flushdb_is_saved_with_the_next_save() {
+        for (is_saved, expected) in [(false, ":1\r\n+OK\r\n$3\r\nold\r\n"), (true, ":0\r\n+OK\r\n$3\r\nnew\r\n")] {
             let dir = tempfile::tempdir().expect("a temporary directory");
             let start = |count| start_with(dir.path(), count, Persist::Every(3_600_000), Consistency::Eventual);
 
@@ -337,13 +335,11 @@ mod tests {
             store.save_now().expect("the keys are saved");
             serve(&store, &metadata, "SELECT 1\r\nSET k new\r\nSELECT 0\r\nFLUSHDB\r\n");
 
-            let long_save = store.writing.lock();
             store.record_pending();
-            drop(long_save);
+            store.write_due(&store.core.view().metadata);
 
-            if has_time_to_save {
-                store.writing.lock().retry_soon();
-                store.write_due(&store.core.view().metadata);
+            if is_saved {
+                store.save_now().expect("the keys are saved");
             }
 
             let (store, metadata) = start(2);

@@ -211,10 +211,14 @@ impl RedisConfig {
         Shutdown { saves, is_forced: has("force") }
     }
 
+    /// Returns the path of the file that lists the parts of Redis's append-only file.
+    pub fn manifest(&self) -> Option<PathBuf> {
+        Some(self.path("appenddirname")?.join(format!("{}.manifest", self.value("appendfilename"))))
+    }
+
     /// Returns the file or directory with the keys of the Redis server, if it exists.
     pub fn dump(&self) -> Option<PathBuf> {
-        let manifest = format!("{}.manifest", self.value("appendfilename"));
-        let logs = [self.path("appenddirname").map(|dir| dir.join(manifest)), self.path("appendfilename")];
+        let logs = [self.manifest(), self.path("appendfilename")];
         let logs = logs.into_iter().filter(|_| self.value("appendonly") == "yes");
         // A file that cannot be examined must fail the import, not be skipped.
         logs.chain([self.path("dbfilename")]).flatten().find(|path| path.try_exists().unwrap_or(true))

@@ -3,6 +3,7 @@
 //! As in Redis, the configuration applies at every start. `redis-conf.json` lists the users and settings that it has
 //! created, so that removing a line undoes it, while those created at run time are kept.
 
+mod outdated;
 mod saver;
 mod source;
 
@@ -52,6 +53,8 @@ struct Record {
     redis_files: Option<RedisFiles>,
     #[serde(skip_serializing_if = "Option::is_none")]
     newer_dump: Option<NewerDump>,
+    /// Whether the latest dump on record may still have its temporary name.
+    is_dump_pending: bool,
     /// The append-only files that have been imported. They lack all later writes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     imported_log: Vec<Fingerprint>,
@@ -76,6 +79,19 @@ impl Record {
                 serde_json::from_slice(&bytes).context("invalid redis-conf.json")
             }
         }
+    }
+
+    /// Returns whether the node has ever run standalone with a Redis configuration.
+    fn exists(dir: &Path) -> bool {
+        dir.join(RECORD_FILE).exists()
+    }
+
+    /// Returns whether the node has loaded or written an RDB file that it expects to find again.
+    fn expects_dump(&self) -> bool {
+        let is_known = self.is_imported && self.redis_files.as_ref().is_some_and(RedisFiles::has_dump);
+        let is_newer = self.newer_dump.as_ref().is_some_and(NewerDump::exists);
+
+        (is_known || is_newer) && !self.is_dump_pending
     }
 
     /// Changes the record of a running node.
@@ -150,9 +166,12 @@ pub fn apply(
         None => None,
     };
 
-    if known.is_some_and(RedisFiles::has_dump) && !redis_files.has_dump() && redis.persist() != Persist::Log {
-        let data_dir = config.data_dir.display();
-        tracing::warn!("the RDB file is gone, but the saved keys are loaded; to start empty, remove {data_dir} too");
+    // The files of other namespaces stay, unless they also have the keys that are being replaced.
+    let has_others = metadata.namespaces.values().any(|spec| spec.name != DEFAULT && is_on(spec.own_persist()));
+    let is_replaceable = is_on(metadata.namespaces.get(DEFAULT).and_then(|spec| spec.persist)) || !has_others;
+
+    if before.expects_dump() && !redis_files.has_dump() && is_replaceable {
+        source::follow_deleted_dump(config).context("cannot move the saved keys away")?;
     }
 
     let dump = redis_files.source(redis, &before.imported_log);
@@ -162,10 +181,12 @@ pub fn apply(
         settings: redis.settings.keys().cloned().collect(),
         is_imported,
         redis_files: match known {
-            Some(known) if replaced.is_some() => Some(known.clone()),
+            // If the restore fails, removing the file must not count as the deletion of the node's dump.
+            Some(known) if replaced.is_some() => Some(known.without_dump()),
             Some(known) => Some(known.confirmed_by(&redis_files, redis)),
             None => Some(redis_files.clone()),
         },
+        is_dump_pending: false,
         imported_log: before.imported_log.clone(),
         log_name: redis.log_name(),
         has_store: before.has_store,
@@ -193,10 +214,8 @@ pub fn apply(
         tracing::warn!("{} was replaced, so it is loaded instead of the keys that this node has saved", file.display());
     }
 
-    // The files of other namespaces stay, unless they also have the keys that are being replaced.
-    let has_others = metadata.namespaces.values().any(|spec| spec.name != DEFAULT && is_on(spec.own_persist()));
     let replaces_files = match &replaced {
-        Some(_) => is_on(metadata.namespaces.get(DEFAULT).and_then(|spec| spec.persist)) || !has_others,
+        Some(_) => is_replaceable,
         None => !is_imported && dump.is_some() && !has_others && source::has_own_files(&config.data_dir),
     };
     if replaces_files {

@@ -6,7 +6,7 @@ use dcache_harness::*;
 
 const OK: &str = "+OK\r\n";
 
-fn info(client: &mut RespClient, field: &str) -> String {
+pub(super) fn info(client: &mut RespClient, field: &str) -> String {
     let text = client.request(&["INFO", "persistence"]);
     let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
     value.unwrap_or_else(|| panic!("no {field} in {text}")).into()
@@ -16,12 +16,12 @@ fn wait_for_info(client: &mut RespClient, field: &str, value: &str) {
     wait_until(field, || (info(client, field) == value).then_some(()));
 }
 
-fn value(client: &mut RespClient) -> Option<String> {
+pub(super) fn value(client: &mut RespClient) -> Option<String> {
     client.request(&["GET", "key"]).lines().nth(1).map(String::from)
 }
 
 /// Sends `SHUTDOWN`, and waits for the server to exit without a reply.
-fn shut_down(mut server: Process, mut client: RespClient, options: &[&str]) {
+pub(super) fn shut_down(mut server: Process, mut client: RespClient, options: &[&str]) {
     client.send(&request(&[&["SHUTDOWN"], options].concat()));
     assert_eq!(client.rest().unwrap_or_default(), b"");
     assert_eq!(server.wait(), 0);
@@ -298,7 +298,7 @@ fn clients_get_loading_until_the_import_ends() {
 }
 
 /// Returns the directory with the partition files of the only server in `home`.
-fn store_dir(home: &Home) -> std::path::PathBuf {
+pub(super) fn store_dir(home: &Home) -> std::path::PathBuf {
     let mut paths = std::fs::read_dir(home.path()).unwrap().map(|entry| entry.unwrap().path());
     paths.find(|path| path.join("redis-conf.json").exists()).unwrap().join("store")
 }
@@ -324,14 +324,10 @@ fn deleted_store_never_revives_append_only_files() {
     home.file("appendonly.aof", request(&["SET", "key", "outdated"]));
     let (server, mut client) = start(&home, &args);
     client.request(&["SET", "key", "saved"]);
-    let port = client.stream().peer_addr().unwrap().port().to_string();
+    wait_until("the file is renamed", || home.path().join("appendonly.aof.outdated").exists().then_some(()));
     stop(server);
 
     std::fs::remove_dir_all(store_dir(&home)).unwrap();
-    let outcome = run(command(&home, &args).args(["--bind", home.host(), "--port", &port]));
-    assert!(outcome.code == 1 && outcome.stderr.contains("store is missing"), "{}", outcome.stderr);
-
-    std::fs::remove_file(home.path().join("appendonly.aof")).unwrap();
     assert_eq!(value(&mut start(&home, &args).1).as_deref(), Some("saved"));
 }
 
@@ -443,7 +439,7 @@ fn shutdown_save_fails_if_nothing_can_be_saved() {
 }
 
 /// Like [`start`], but keeps the data directory. Without persistence, each port has its own.
-fn start_in_place(home: &Home, args: &[&str]) -> (Process, RespClient) {
+pub(super) fn start_in_place(home: &Home, args: &[&str]) -> (Process, RespClient) {
     start_command(home, command(home, args).env("DCACHE_DATA_DIR", home.path().join("own")))
 }
 

@@ -25,7 +25,7 @@ pub(super) fn persistence_section(context: &CommandContext<'_>, lines: &mut Info
     lines.add("rdb_changes_since_last_save", changes);
     lines.add("rdb_bgsave_in_progress", u8::from(state.is_saving()));
     lines.add("rdb_last_save_time", saves::last_save_time(node));
-    lines.add("rdb_last_bgsave_status", status(state.saves.has_failed));
+    lines.add("rdb_last_bgsave_status", status(state.saves.has_failed || state.is_bgsave_refused));
     lines.add("rdb_last_bgsave_time_sec", seconds(state.saves.last_duration));
     lines.add("rdb_current_bgsave_time_sec", running(&state.saves));
     lines.add("rdb_saves", state.saves.count);

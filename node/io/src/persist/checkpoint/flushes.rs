@@ -3,6 +3,7 @@
 //! | state | `FLUSHALL` | `FLUSHDB` |
 //! |---|---|---|
 //! | the log is live | a record, and then a checkpoint to remove the keys from the disk | a record |
+//! | the node stands in for Redis without a log | the directory is discarded | nothing, until the next save |
 //! | keys are saved periodically | the directory is discarded | a checkpoint |
 //! | otherwise | the directory is discarded | an entry in the manifest |
 //!
@@ -85,6 +86,11 @@ impl UnsavedFlushes {
 impl Store {
     /// Notes a flush of `database`, or of all keys. Returns whether the recorder thread has work to do.
     pub(in crate::persist) fn note_flush(&self, database: Option<u16>) -> bool {
+        // As in Redis, stopping without a save undoes a `FLUSHDB`.
+        if database.is_some() && self.core.saves().interval_ms().is_some() && !self.write_log().is_on() {
+            return false;
+        }
+
         let mut state = self.unsaved_flushes.state.lock();
         let is_logged = self.is_log_live() && self.write_log().is_on();
 

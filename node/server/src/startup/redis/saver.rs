@@ -7,10 +7,12 @@
 //! In this order, a restart never prefers own files that are older than the RDB file, and never takes the RDB file for a
 //! backup that an operator has put in place.
 
+use super::outdated::Outdated;
 use super::source::{self, Fingerprint};
 use super::{is_default_saved, is_on};
 use crate::cluster::{Cluster, ShutdownReason};
 use crate::config::Config;
+use crate::config::redis::RedisConfig;
 use dcache_base::disk::{Disk, LocalDisk};
 use dcache_base::paths::check_writable;
 use dcache_core::Node;
@@ -35,32 +37,40 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Saver {
     cluster: Arc<Cluster>,
     data_dir: PathBuf,
-    /// The path of the RDB file, unless none may be written.
-    dump: Option<PathBuf>,
-    dump_mode: u32,
+    redis: RedisConfig,
+    is_encrypted: bool,
     /// LOCK: held during a save.
     saving: Mutex<()>,
 }
 
-/// Returns the settings of a standalone node.
-pub fn settings(config: &Config) -> SaveSettings {
-    let redis = &config.redis;
-    let without_dump = if !config.persist_keys.is_empty() {
-        Some("the keys are encrypted at rest")
-    } else if check_writable(Path::new(redis.value("dir"))).is_err() {
+/// Returns the reason why no RDB file may be written, if so.
+pub fn why_no_dump(config: &Config) -> Option<&'static str> {
+    match config.persist_keys.is_empty() {
+        true => why_unwritable(&config.redis),
+        false => Some("the keys are encrypted at rest"),
+    }
+}
+
+fn why_unwritable(redis: &RedisConfig) -> Option<&'static str> {
+    if check_writable(Path::new(redis.value("dir"))).is_err() {
         Some("dir is not writable")
     } else if redis.path("dbfilename").is_none_or(|path| path.exists() && !path.is_file()) {
         Some("dbfilename does not name a regular file")
     } else {
         None
-    };
+    }
+}
+
+/// Returns the settings of a standalone node.
+pub fn settings(config: &Config) -> SaveSettings {
+    let redis = &config.redis;
 
     SaveSettings {
         points: SavePoint::parse_all(redis.value("save")).unwrap_or_default(),
         stops_writes: redis.value("stop-writes-on-bgsave-error") == "yes",
         fsync: redis.value("appendfsync").into(),
         interval_ms: redis.save_interval_ms(),
-        without_dump,
+        without_dump: why_no_dump(config),
         is_temporary: redis.is_data_dir_temporary,
     }
 }
@@ -68,12 +78,13 @@ pub fn settings(config: &Config) -> SaveSettings {
 impl Saver {
     /// Starts the thread.
     pub fn start(config: &Config, cluster: &Arc<Cluster>) -> io::Result<Arc<Saver>> {
-        let settings = cluster.shared.core.saves().settings();
-        let dump = config.redis.path("dbfilename").filter(|_| settings.is_some_and(|it| it.without_dump.is_none()));
-
-        let data_dir = config.data_dir.clone();
-        let dump_mode = config.redis.dump_mode;
-        let saver = Arc::new(Saver { cluster: cluster.clone(), data_dir, dump, dump_mode, saving: Mutex::default() });
+        let saver = Arc::new(Saver {
+            cluster: cluster.clone(),
+            data_dir: config.data_dir.clone(),
+            redis: config.redis.clone(),
+            is_encrypted: !config.persist_keys.is_empty(),
+            saving: Mutex::default(),
+        });
 
         let own = saver.clone();
         threads::spawn_beside("save", move || own.run())?;
@@ -89,16 +100,60 @@ impl Saver {
         let thread = std::thread::current();
         saves.on_task(Arc::new(move || thread.unpark()));
 
+        let mut set_aside = Outdated::default();
         while !saves.is_stopping() {
+            self.allow_dump_if_writable();
+            self.set_aside_outdated(&mut set_aside);
+
             match saves.next_task(process::monotonic(), || self.core().engine().changes()) {
                 Some(SaveTask::Stop(shutdown)) => self.shut_down(shutdown),
                 // The failure is logged, and clients see it in INFO.
                 Some(SaveTask::Save(cause)) => _ = self.save(cause, &|| saves.shutdown().is_none()),
                 Some(SaveTask::Checkpoint) => self.checkpoint(),
-                None if !saves.has_points() => std::thread::park(),
-                None if self.core().is_idle() => std::thread::park_timeout(IDLE_POLL_INTERVAL),
+                None if self.core().is_idle() || !saves.has_points() => std::thread::park_timeout(IDLE_POLL_INTERVAL),
                 None => std::thread::park_timeout(POLL_INTERVAL),
             }
+        }
+    }
+
+    /// Returns the path of the RDB file, unless none may be written.
+    fn dump(&self) -> Option<PathBuf> {
+        let is_allowed = self.core().saves().settings().is_some_and(|settings| settings.without_dump.is_none());
+        self.redis.path("dbfilename").filter(|_| is_allowed)
+    }
+
+    /// Resumes writing the RDB file once the operator has corrected its directory. Later errors fail the saves, as in Redis.
+    fn allow_dump_if_writable(&self) {
+        let saves = self.core().saves();
+        let is_suspended = !self.is_encrypted && saves.settings().is_some_and(|it| it.without_dump.is_some());
+
+        if is_suspended && why_unwritable(&self.redis).is_none() {
+            saves.update(|state| state.settings.iter_mut().for_each(|settings| settings.without_dump = None));
+        }
+    }
+
+    /// Renames the files that have become outdated since the last call, which has left its result in `before`.
+    fn set_aside_outdated(&self, before: &mut Outdated) {
+        if self.core().saves().is_loading() {
+            return;
+        }
+
+        let metadata = self.cluster.metadata();
+        let persist = metadata.namespaces.get(DEFAULT).and_then(|spec| spec.persist);
+
+        // Until a checkpoint has the keys, Redis's files may be their only copy.
+        let is_member = metadata.is_formed();
+        let is_saved = is_member || self.cluster.shared.store.has_saved_all_keys();
+        let outdated = Outdated {
+            dump: is_saved && (is_member || (self.is_encrypted && is_on(persist))),
+            log: is_saved && persist == Some(Persist::Log),
+            is_member,
+        };
+
+        if std::mem::replace(before, outdated) != outdated
+            && let Err(error) = outdated.set_aside(&self.redis, &self.data_dir)
+        {
+            tracing::warn!("{error:#}; that file is no longer updated, so change any backup job that copies it");
         }
     }
 
@@ -159,7 +214,7 @@ impl Saver {
         let saves = self.core().saves();
         let is_due = self.is_saved_by(saves.shutdown().unwrap_or_default());
 
-        match is_due && self.dump.is_some() && saves.has_unsaved(self.core().engine().changes()) {
+        match is_due && self.dump().is_some() && saves.has_unsaved(self.core().engine().changes()) {
             true => self.save(SaveCause::Foreground, &|| true),
             false => Ok(()),
         }
@@ -170,7 +225,7 @@ impl Saver {
         let core = self.core();
         core.saves().begin_save(cause, process::monotonic());
 
-        let result = match &self.dump {
+        let result = match &self.dump() {
             Some(path) => self.save_with_dump(path, should_continue),
             None => self.save_without_dump(),
         };
@@ -236,7 +291,9 @@ impl Saver {
         // A link that someone has left under this name must not be followed.
         let _ = fs::remove_file(temporary);
         let file = File::create_new(temporary)?;
-        file.set_permissions(Permissions::from_mode(self.dump_mode))?;
+
+        // Some file systems have no permissions. Elsewhere, a failure leaves the file private.
+        let _ = file.set_permissions(Permissions::from_mode(self.redis.dump_mode));
 
         let changes = store.write_dump(&file, should_continue)?;
         store.save_now()?;

@@ -3,10 +3,11 @@
 //! The node's own files are used as long as Redis's files are the ones that it has imported or written. A file that has
 //! been replaced since is a backup to restore.
 //!
-//! | replaced | `appendonly no` | `appendonly yes` |
+//! | change | `appendonly no` | `appendonly yes` |
 //! |---|---|---|
-//! | the RDB file | It is loaded | The start is refused, because Redis would ignore it |
-//! | the append-only files | They are ignored, as in Redis | The start is refused, because Redis may have run by accident |
+//! | the RDB file is replaced | It is loaded | The start is refused, because Redis would ignore it |
+//! | the RDB file is deleted | The node starts empty | The write log is loaded, with a warning |
+//! | the append-only files are replaced | They are ignored, as in Redis | The start is refused, because Redis may have run by accident |
 //!
 //! If `store/` has been deleted, the node has no files of its own, and imports the RDB file again.
 //!
@@ -21,6 +22,7 @@ use dcache_base::disk::{Disk, LocalDisk};
 use dcache_base::error::ConfigError;
 use dcache_node_io::persist::dir::{KEPT_DIR, REPLACED_DIR, STORE_DIR, is_void_dir};
 use dcache_node_io::persist::stored_chain;
+use dcache_protocol::Persist;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -81,7 +83,8 @@ impl RedisFiles {
         };
 
         let mut logs = Vec::from_iter(redis.path("appendfilename"));
-        if let Some(entries) = redis.path("appenddirname").and_then(|dir| fs::read_dir(dir).ok()) {
+        let dir = redis.path("appenddirname").filter(|_| redis.manifest().is_some_and(|path| path.exists()));
+        if let Some(entries) = dir.and_then(|dir| fs::read_dir(dir).ok()) {
             let is_own = |name: &str| name.starts_with(redis.value("appendfilename"));
             logs.extend(entries.flatten().filter(|it| is_own(&it.file_name().to_string_lossy())).map(|it| it.path()));
         }
@@ -100,7 +103,8 @@ impl RedisFiles {
         &self.append_only
     }
 
-    fn has_log(&self, log: &[Fingerprint]) -> bool {
+    /// Returns whether the append-only files have the contents of `log`.
+    pub fn has_log(&self, log: &[Fingerprint]) -> bool {
         let mut pairs = self.append_only.iter().zip(log);
         self.append_only.len() == log.len() && pairs.all(|(now, then)| now.has_contents_of(then))
     }
@@ -108,6 +112,23 @@ impl RedisFiles {
     /// Returns whether there is an RDB file.
     pub fn has_dump(&self) -> bool {
         !self.dumps.is_empty()
+    }
+
+    /// Returns whether the RDB file has the contents of one that is `known`.
+    pub fn has_dump_of(&self, known: &RedisFiles) -> bool {
+        self.dumps.iter().any(|now| known.dumps.iter().any(|then| now.has_contents_of(then)))
+    }
+
+    pub fn without_dump(&self) -> RedisFiles {
+        RedisFiles { dumps: Vec::new(), ..self.clone() }
+    }
+
+    pub fn forget_dump(&mut self) {
+        self.dumps.clear();
+    }
+
+    pub fn forget_log(&mut self) {
+        self.append_only.clear();
     }
 
     /// Returns the file that Redis would load. Append-only files are outdated once they have been `imported`.
@@ -181,6 +202,11 @@ impl NewerDump {
         NewerDump { dump: files.dumps.last().copied(), chain: stored_chain(data_dir) }
     }
 
+    /// Returns whether there was a dump.
+    pub fn exists(&self) -> bool {
+        self.dump.is_some()
+    }
+
     /// Returns whether the dump is among `files`.
     pub fn is_among(&self, files: &RedisFiles) -> bool {
         self.dump.as_ref().is_some_and(|dump| files.dumps.iter().any(|file| file.has_contents_of(dump)))
@@ -200,7 +226,10 @@ pub(super) fn supersede_newer_dump(record: &mut Record, data_dir: &Path) {
 /// Records that an RDB file that is about to replace the current one is newer than the node's own files.
 pub(super) fn note_newer_dump(data_dir: &Path, dump: Fingerprint) -> anyhow::Result<()> {
     let newer = NewerDump { dump: Some(dump), chain: stored_chain(data_dir) };
-    Record::update(data_dir, |record| record.newer_dump = Some(newer))
+    Record::update(data_dir, |record| {
+        record.newer_dump = Some(newer);
+        record.is_dump_pending = true;
+    })
 }
 
 /// Records that the node's own files supersede an RDB file that is about to replace the `current` one.
@@ -212,12 +241,14 @@ pub(super) fn note_own_dump(data_dir: &Path, dump: Fingerprint, current: Option<
         known.dumps.push(dump);
         record.newer_dump = None;
         record.is_imported = true;
+        record.is_dump_pending = true;
     })
 }
 
 /// Records that the RDB file was replaced. A copy of its predecessor is a backup from now on.
 pub(super) fn forget_previous_dump(data_dir: &Path) -> anyhow::Result<()> {
     Record::update(data_dir, |record| {
+        record.is_dump_pending = false;
         if let Some(known) = &mut record.redis_files {
             known.dumps.drain(..known.dumps.len().saturating_sub(1));
         }
@@ -246,7 +277,7 @@ pub(super) fn fall_back_if_store_is_lost(record: &mut Record, config: &Config) -
     }
 
     if let Some(dump) = &source
-        && let Some(why) = super::saver::settings(config).without_dump
+        && let Some(why) = super::saver::why_no_dump(config)
     {
         return Err(ConfigError::failed(format!("{} is missing", store.display()))
             .why(format!("{} is not kept up to date, because {why}", dump.display()))
@@ -259,6 +290,26 @@ pub(super) fn fall_back_if_store_is_lost(record: &mut Record, config: &Config) -
         None => tracing::warn!("{} is missing, so the node starts empty", store.display()),
     }
     record.is_imported = false;
+    Ok(())
+}
+
+/// Discards the node's own files after the RDB file has been deleted, if Redis would have no other source.
+pub(super) fn follow_deleted_dump(config: &Config) -> io::Result<()> {
+    let data_dir = &config.data_dir;
+    if !has_own_files(data_dir) {
+        return Ok(());
+    }
+
+    if config.redis.persist() == Persist::Log || super::saver::why_no_dump(config).is_some() {
+        let data_dir = data_dir.display();
+        tracing::warn!("the RDB file is gone, but the saved keys are loaded; to start empty, remove {data_dir} too");
+        return Ok(());
+    }
+
+    begin_restore(data_dir)?;
+    if let Some(kept) = finish_restore(data_dir)? {
+        tracing::warn!("the RDB file is gone, so the node starts empty; its keys stay in {}", kept.display());
+    }
     Ok(())
 }
 

@@ -51,7 +51,7 @@ pub struct Process {
     core: Arc<Node>,
     store: Arc<Store>,
     machine: RefCell<LuaVm>,
-    /// The replies that wait for the disk, each with the state after its request, and whether that is a flush.
+    /// The replies that wait for the disk, each with the state after its request, and whether that is a `FLUSHALL`.
     held: RefCell<Vec<(HeldReplies, usize, bool)>>,
     synced_at: Cell<Duration>,
 }
@@ -167,7 +167,7 @@ impl Process {
 
     fn write(&self) {
         let requests = self.random_requests();
-        let is_flush = requests.iter().any(|request| request[0].starts_with("FLUSH"));
+        let is_flush = requests.iter().any(|request| request[0] == "FLUSHALL");
         let held = self.request(&requests);
 
         let mut history = self.run.history.borrow_mut();
