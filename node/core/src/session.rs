@@ -165,7 +165,7 @@ impl Session {
         wake: Wake,
     ) -> Session {
         let host = remote.rsplit_once(':').map_or(&*remote, |(host, _port)| host);
-        let host = u64::from(TagHash::of(host.as_bytes()).0);
+        let host = u64::from(TagHash::of(host.as_bytes()).low());
         let client = node.clients().register(remote, local, listener_kind, node.now(), wake);
 
         let mut state = ClientState::new(RequestContext { client: client.id, host, ..RequestContext::default() });

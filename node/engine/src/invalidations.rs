@@ -47,7 +47,7 @@ use unsettled::Unsettled;
 /// Maximum number of prefixes that clients can have active at once.
 pub const PREFIXES_MAX: usize = 64;
 
-/// A tag table may have one entry of 16 bytes for this many bytes of memory, but always holds at least `MIN_ENTRIES`.
+/// A tag table may have one entry of 24 bytes for this many bytes of memory, but always holds at least `MIN_ENTRIES`.
 const MEMORY_PER_ENTRY: u64 = 1 << 10;
 const MIN_ENTRIES: u64 = 1 << 16;
 
@@ -151,6 +151,15 @@ impl InvalidationTarget {
         }
     }
 
+    /// Returns the target as releases up to 0.3.0 know it.
+    pub fn narrow(self) -> InvalidationTarget {
+        match self {
+            InvalidationTarget::Tag(hash) => InvalidationTarget::Tag(hash.narrow()),
+            InvalidationTarget::SoftTag(hash) => InvalidationTarget::SoftTag(hash.narrow()),
+            other => other,
+        }
+    }
+
     /// Returns whether the target is a tag.
     pub fn is_tag(&self) -> bool {
         matches!(self, InvalidationTarget::Tag(_) | InvalidationTarget::SoftTag(_))
@@ -204,7 +213,7 @@ impl Invalidations {
     pub(crate) fn settled_clock_of(&self, database: u16, key: &[u8], tags: &[TagHash]) -> u64 {
         let forgetting = self.forgetting.lock();
         self.clock().min(forgetting.unsettled.limit_where(|target| match self.tables_of(target) {
-            Some((_, hash)) => tags.contains(&hash),
+            Some((_, hash)) => tags.iter().any(|tag| tag.matches(hash)),
             None => target.as_prefix().is_some_and(|(of, prefix, _)| of == database && key.starts_with(prefix)),
         }))
     }
@@ -298,7 +307,7 @@ impl Invalidations {
         self.rotate_when_due(&mut forgetting, now_ms);
 
         let table = &(if is_soft { &self.soft } else { &self.tables })[forgetting.present];
-        let new_tags = tags.filter(|hash| table.logical_time_of(*hash) == 0).count();
+        let new_tags = tags.filter(|hash| table.covered_until(*hash) == 0).count();
 
         let records = self.prefixes.read();
         let active = records.records().filter(|record| record.is_direct).count();

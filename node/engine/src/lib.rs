@@ -529,6 +529,12 @@ impl Engine {
         self.watch.shares_classes.store(on, Relaxed);
     }
 
+    /// Returns the form of `hash` that may leave the engine. It is narrow unless the engine shares classes.
+    #[inline]
+    pub fn shared_tag(&self, hash: TagHash) -> TagHash {
+        if self.shares_classes() { hash } else { hash.narrow() }
+    }
+
     /// Returns the value last passed to [`Engine::share_classes`].
     #[inline]
     pub fn shares_classes(&self) -> bool {

@@ -1,7 +1,8 @@
 //! The encoding of an entry's tags, invalidation time and memcached metadata, as used in entry headers, logs and messages.
 //!
 //! ```text
-//!  invalidation time u40 │ count u8 │ tag name hashes, u32 each        empty: no tags and no invalidation time
+//!  invalidation time u40 │ 0xfd │ count u8 │ tag name hashes, u64 each
+//!  invalidation time u40 │ count u8 │ narrow hashes, u32 each           empty: no tags and no invalidation time
 //! ```
 //!
 //! The metadata of a memcached item ([`ItemMeta`]) comes first, if there is any. Its marker takes the place of the count:
@@ -10,8 +11,8 @@
 //!  flags u32 │ state u8 │ marker u8 │ CAS ID u64        marker 0xfe: nothing follows; 0xff: the above follows
 //! ```
 //!
-//! Tag names are not stored. Two tags with the same hash share their invalidations, which can cause a miss but never a
-//! stale read. The hash is the same on every node and in every release.
+//! Tag names are not stored. The hash is the same on every node and in every release, except that releases up to 0.3.0
+//! know only its low 32 bits. Such a *narrow* hash matches every hash with those bits.
 
 use crate::{ItemMeta, NAMESPACES, NamespaceId};
 use siphasher::sip::SipHasher13;
@@ -25,9 +26,9 @@ pub const TAGS_MAX: usize = 128;
 /// Exclusive upper bound of invalidation times.
 pub const LOGICAL_TIME_END: u64 = 1 << 40;
 
-/// The hash of a tag's name, as stored in entries and invalidation records.
+/// The hash of a tag's name, as stored in entries and invalidation records. It is narrow if its high 32 bits are 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TagHash(pub u32);
+pub struct TagHash(pub u64);
 
 /// The hash of a database number and a key, as stored in invalidation records. The top 14 bits are the key's slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,14 +38,16 @@ const SLOT_BITS: u32 = 14;
 
 /// Number of bytes before the first hash.
 pub(crate) const HEAD_BYTES: usize = 6;
-const HASH_BYTES: usize = 4;
+const HASH_BYTES: usize = 8;
+const NARROW_HASH_BYTES: usize = 4;
 
 /// Number of bytes that an [`ItemMeta`] adds to an entry's tags.
 pub const ITEM_BYTES: usize = HEAD_BYTES + 8;
 
+const WIDE: u8 = 0xfd;
 const ITEM_ALONE: u8 = 0xfe;
 const ITEM_WITH_TAGS: u8 = 0xff;
-const _: () = assert!(TAGS_MAX < ITEM_ALONE as usize, "a marker is not a count");
+const _: () = assert!(TAGS_MAX < WIDE as usize, "a marker is not a count");
 
 /// A function that derives tags from a database and a key name.
 pub type TagsOf = dyn Fn(u16, &[u8]) -> Vec<TagHash> + Send + Sync;
@@ -91,7 +94,32 @@ impl TagHash {
     pub fn of(name: &[u8]) -> TagHash {
         let mut hasher = SipHasher13::new();
         hasher.write(name);
-        TagHash((hasher.finish() >> 32) as u32)
+        TagHash(hasher.finish().rotate_left(32))
+    }
+
+    /// Returns the part of the hash that every release knows.
+    pub fn low(self) -> u32 {
+        self.0 as u32
+    }
+
+    /// Returns the narrow form of the hash.
+    pub fn narrow(self) -> TagHash {
+        TagHash(self.low().into())
+    }
+
+    /// Returns whether only the low 32 bits are known.
+    pub fn is_narrow(self) -> bool {
+        self == self.narrow()
+    }
+
+    /// Returns whether every tag that `other` may stand for has this hash.
+    pub fn covers(self, other: TagHash) -> bool {
+        self == other || self == other.narrow()
+    }
+
+    /// Returns whether both hashes may stand for the same tag.
+    pub fn matches(self, other: TagHash) -> bool {
+        self.covers(other) || other.covers(self)
     }
 }
 
@@ -121,10 +149,8 @@ impl<'a> Tags<'a> {
             _ => (None, bytes),
         };
 
-        let is_valid = match tags.get(HEAD_BYTES - 1).map(|count| usize::from(*count)) {
-            Some(count) => {
-                marker != Some(ITEM_ALONE) && count <= TAGS_MAX && tags.len() == HEAD_BYTES + HASH_BYTES * count
-            }
+        let is_valid = match HashList::of(tags) {
+            Some(list) => marker != Some(ITEM_ALONE) && list.count <= TAGS_MAX && tags.len() == list.end(),
             None => marker != Some(ITEM_WITH_TAGS) && tags.is_empty(),
         };
         is_valid.then_some(Tags(bytes))
@@ -142,11 +168,11 @@ impl<'a> Tags<'a> {
 
     /// Returns the tags at the start of `bytes`, which must come from an entry's header.
     pub(crate) fn at_start(bytes: &'a [u8]) -> Tags<'a> {
-        let with_hashes = |count: u8| HEAD_BYTES + HASH_BYTES * usize::from(count);
+        let with_hashes = |tags| HashList::of(tags).map_or(0, HashList::end);
         let length = match bytes[HEAD_BYTES - 1] {
-            count @ ..ITEM_ALONE => with_hashes(count),
+            ..ITEM_ALONE => with_hashes(bytes),
             ITEM_ALONE => ITEM_BYTES,
-            ITEM_WITH_TAGS => ITEM_BYTES + with_hashes(bytes[ITEM_BYTES + HEAD_BYTES - 1]),
+            ITEM_WITH_TAGS => ITEM_BYTES + with_hashes(&bytes[ITEM_BYTES..]),
         };
         Tags(&bytes[..length])
     }
@@ -222,23 +248,59 @@ impl<'a> Tags<'a> {
 
     /// Returns the hashes of the tags.
     pub fn hashes(self) -> impl ExactSizeIterator<Item = TagHash> + use<'a> {
-        let (hashes, _) = self.without_item().0.get(HEAD_BYTES..).unwrap_or_default().as_chunks::<HASH_BYTES>();
-        hashes.iter().map(|hash| TagHash(u32::from_le_bytes(*hash)))
+        let tags = self.without_item().0;
+        let list = HashList::of(tags).unwrap_or(HashList { start: 0, count: 0, width: HASH_BYTES });
+
+        tags[list.start..].chunks_exact(list.width).map(|bytes| {
+            let mut hash = [0; HASH_BYTES];
+            hash[..bytes.len()].copy_from_slice(bytes);
+            TagHash(u64::from_le_bytes(hash))
+        })
+    }
+}
+
+/// The position of the hashes in encoded tags without an item.
+#[derive(Clone, Copy)]
+struct HashList {
+    start: usize,
+    count: usize,
+    /// Bytes per hash.
+    width: usize,
+}
+
+impl HashList {
+    /// Returns `None` if `tags` ends before the count.
+    #[inline]
+    fn of(tags: &[u8]) -> Option<HashList> {
+        Some(match *tags.get(HEAD_BYTES - 1)? {
+            WIDE => HashList { start: HEAD_BYTES + 1, count: usize::from(*tags.get(HEAD_BYTES)?), width: HASH_BYTES },
+            count => HashList { start: HEAD_BYTES, count: count.into(), width: NARROW_HASH_BYTES },
+        })
+    }
+
+    fn end(self) -> usize {
+        self.start + self.count * self.width
     }
 }
 
 /// Encodes tags. Drops duplicates, and any tags beyond [`TAGS_MAX`].
 pub(crate) fn encode(logical_time: u64, hashes: impl IntoIterator<Item = TagHash>) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(HEAD_BYTES + 2 * HASH_BYTES);
-    bytes.extend_from_slice(&logical_time.min(LOGICAL_TIME_END - 1).to_le_bytes()[..5]);
-    bytes.push(0);
-    for TagHash(hash) in hashes {
-        let hash = hash.to_le_bytes();
-        let is_new = !bytes[HEAD_BYTES..].as_chunks::<HASH_BYTES>().0.contains(&hash);
-        if is_new && usize::from(bytes[HEAD_BYTES - 1]) < TAGS_MAX {
-            bytes.extend_from_slice(&hash);
-            bytes[HEAD_BYTES - 1] += 1;
+    let mut distinct: Vec<TagHash> = Vec::new();
+    for hash in hashes {
+        if distinct.len() < TAGS_MAX && !distinct.contains(&hash) {
+            distinct.push(hash);
         }
+    }
+
+    let is_narrow = distinct.iter().all(|hash| hash.is_narrow());
+    let width = if is_narrow { NARROW_HASH_BYTES } else { HASH_BYTES };
+
+    let mut bytes = Vec::with_capacity(HEAD_BYTES + max_tag_bytes(distinct.len()));
+    bytes.extend_from_slice(&logical_time.min(LOGICAL_TIME_END - 1).to_le_bytes()[..5]);
+    bytes.extend((!is_narrow).then_some(WIDE));
+    bytes.push(distinct.len() as u8);
+    for TagHash(hash) in distinct {
+        bytes.extend_from_slice(&hash.to_le_bytes()[..width]);
     }
     bytes
 }
@@ -255,7 +317,11 @@ pub(crate) fn with_item(tags: Vec<u8>, item: Option<ItemMeta>) -> Vec<u8> {
 
 /// Returns the maximum bytes that the hashes of `count` tags take in an entry.
 pub const fn max_tag_bytes(count: usize) -> usize {
-    HASH_BYTES * if count < TAGS_MAX { count } else { TAGS_MAX }
+    match count {
+        0 => 0,
+        1..TAGS_MAX => 1 + HASH_BYTES * count,
+        _ => 1 + HASH_BYTES * TAGS_MAX,
+    }
 }
 
 #[cfg(test)]
@@ -264,12 +330,12 @@ mod tests {
 
     #[test]
     fn tags_round_trip_without_duplicates() {
-        let hashes = [7, 9, 7, u32::MAX].map(TagHash);
+        let hashes = [7, 9, 7, u64::MAX].map(TagHash);
         let bytes = encode(LOGICAL_TIME_END - 1, hashes);
         let tags = Tags::decode(&bytes).expect("tags");
         assert_eq!(
             (tags.logical_time(), tags.hashes().collect::<Vec<_>>()),
-            (Some(LOGICAL_TIME_END - 1), [7, 9, u32::MAX].map(TagHash).into())
+            (Some(LOGICAL_TIME_END - 1), [7, 9, u64::MAX].map(TagHash).into())
         );
         assert_eq!(Tags::at_start(&[&bytes[..], b"more"].concat()), tags);
         let many = encode(0, (0..1000).map(TagHash));
@@ -284,7 +350,12 @@ mod tests {
     fn item_is_independent_of_tags() {
         let item = ItemMeta { flags: u32::MAX, id: 1 << 63 | 5, state: 2 };
 
-        for plain in [Vec::new(), encode(7, []), encode(7, (0..128).map(TagHash))] {
+        for plain in [
+            Vec::new(),
+            encode(7, []),
+            encode(7, (0..128).map(TagHash)),
+            encode(7, (0..128).map(|low| TagHash(low << 31))),
+        ] {
             let mut bytes = with_item(plain.clone(), Some(item));
             let tags = Tags::decode(&bytes).expect("tags");
 
@@ -307,8 +378,9 @@ mod tests {
     /// Other nodes and later releases must compute the same hashes.
     #[test]
     fn tag_hashes_are_stable() {
-        let hashes = ["", "a", "b", "product:42"].map(|name| TagHash::of(name.as_bytes()).0);
+        let hashes = ["", "a", "b", "product:42"].map(|name| TagHash::of(name.as_bytes()).low());
         assert_eq!(hashes, [3522930530, 1081362642, 2334314278, 1792546409]);
+        assert_eq!(TagHash::of(b"a"), TagHash(13302252395333699794));
         assert_eq!(KeyHash::of(16383, 2, b"product:42"), KeyHash(0xffff8cdc933cf8df));
     }
 }

@@ -212,7 +212,7 @@ impl RestoreOptions {
                 });
             } else if is(arg, "taghashes") {
                 let count = count_of(args.next())?;
-                let hash = |arg: &[u8]| parse_integer(arg).and_then(|hash| u32::try_from(hash).ok()).map(TagHash);
+                let hash = |arg: &[u8]| str::from_utf8(arg).ok()?.parse().ok().map(TagHash);
                 let hashes: Vec<TagHash> = args.by_ref().take(count).filter_map(hash).collect();
                 if hashes.len() < count {
                     return Err(WireError::Syntax);

@@ -59,19 +59,23 @@ pub fn add(context: &mut Context<'_>) -> Result<(), WireError> {
     let namespace = context.namespaces.of(context.database, key);
     drop(context.reserve_and_lock(key, namespace, dcache_engine::max_tag_bytes(TAGS_MAX))?);
 
-    change(context, |tags, named| named.iter().filter(|tag| tags.insert(**tag)).count())
+    change(context, |tags, tag| !has_tag(tags, tag) && tags.insert(tag))
 }
 
 /// Implements `TAG REMOVE key tag [tag ...]`.
 pub fn remove(context: &mut Context<'_>) -> Result<(), WireError> {
-    change(context, |tags, named| named.iter().filter(|tag| tags.remove(*tag)).count())
+    change(context, |tags, tag| tags.extract_if(.., |own| own.matches(tag)).count() > 0)
 }
 
-/// Applies `change` to the key's tags, and replies with the number added or removed. The new tags get the current
+fn has_tag(tags: &BTreeSet<TagHash>, tag: TagHash) -> bool {
+    tags.iter().any(|own| own.matches(tag))
+}
+
+/// Applies `change` to the key's tags for each named tag, and replies with the number added or removed. The new tags get the current
 /// invalidation time.
 fn change(
     context: &mut Context<'_>,
-    change: impl Fn(&mut BTreeSet<TagHash>, &[TagHash]) -> usize,
+    change: impl Fn(&mut BTreeSet<TagHash>, TagHash) -> bool,
 ) -> Result<(), WireError> {
     let named = hashes_of(context.args.iter().skip(3))?;
     let key = context.arg(2);
@@ -83,9 +87,12 @@ fn change(
     };
 
     let mut tags: BTreeSet<TagHash> = entry.tags().hashes().collect();
-    let changed = change(&mut tags, &named);
-    if tags.len() > TAGS_MAX {
-        return Err(too_many());
+    let mut changed = 0;
+    for tag in named {
+        changed += usize::from(change(&mut tags, context.keyspace.engine.shared_tag(tag)));
+        if tags.len() > TAGS_MAX {
+            return Err(too_many());
+        }
     }
 
     if changed > 0 {
@@ -110,7 +117,7 @@ pub fn has(context: &mut Context<'_>) -> Result<(), WireError> {
     let entry = guard.peek(context.database, key, context.now_ms);
     let tags: BTreeSet<TagHash> = entry.iter().flat_map(|entry| entry.tags().hashes()).collect();
 
-    context.reply.integer(named.iter().filter(|tag| tags.contains(tag)).count() as i64);
+    context.reply.integer(named.iter().filter(|tag| has_tag(&tags, **tag)).count() as i64);
     Ok(())
 }
 

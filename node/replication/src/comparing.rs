@@ -63,7 +63,7 @@ impl Fingerprinter {
         effect.encode(&mut self.bytes);
         let length = self.bytes.len() as u64;
         for tag in tags.hashes() {
-            self.bytes.extend(tag.0.to_le_bytes());
+            self.bytes.extend(tag.low().to_le_bytes());
         }
 
         let mut hasher = SipHasher13::new_with_keys(self.seed, length);

@@ -141,7 +141,7 @@ impl Invalidator<'_> {
 
     /// Returns whether `request` would leave room for the invalidations of other clients.
     pub fn has_spare_room(&self, request: &InvalidateRequest) -> bool {
-        let tags = request.tags.iter().map(|tag| TagHash::of(tag.as_bytes()));
+        let tags = request.tags.iter().map(|tag| self.engine.shared_tag(TagHash::of(tag.as_bytes())));
         let prefixes = request.prefixes.iter().map(|prefix| (request.database, prefix.as_bytes()));
 
         self.engine.invalidations().has_spare_room(tags, prefixes, request.soft, self.unix_ms())

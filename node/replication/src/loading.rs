@@ -49,7 +49,7 @@ impl Replicator<'_> {
     }
 
     /// Returns the hashes of a key's tags, in the form that [`dcache_keyspace::dump`] accepts.
-    pub fn tags_of(&self, database: u16, key: &[u8]) -> Vec<u32> {
+    pub fn tags_of(&self, database: u16, key: &[u8]) -> Vec<u64> {
         Tags::of_entry(&self.encoded_tags(database, key)).hashes().map(|hash| hash.0).collect()
     }
 

@@ -148,7 +148,7 @@ impl Replicator<'_> {
                 effect.hash(&mut hasher);
                 // Hash only the tags, because each node refreshes invalidation times independently.
                 for tag in tags.hashes() {
-                    tag.hash(&mut hasher);
+                    tag.low().hash(&mut hasher);
                 }
                 digest ^= hasher.finish();
             });

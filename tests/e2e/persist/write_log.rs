@@ -333,6 +333,19 @@ fn stored_log_opens_intact() {
 }
 
 #[test]
+fn stored_wide_tags_keep_their_meaning() {
+    let home = Home::new();
+    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/write-log/wide-tags"), &home.path().join("data"));
+
+    let node = start(&home, &[]);
+    let mut client = connect(&node);
+    assert_eq!(client.request(&["MGET", "saved", "logged", "invalidated"]), "*3\r\n$1\r\n1\r\n$1\r\n2\r\n$-1\r\n");
+
+    assert_eq!(client.request(&["INVALIDATE", "TAG", "kept"]), "+OK\r\n");
+    assert_eq!(client.request(&["EXISTS", "saved", "logged"]), ":0\r\n");
+}
+
+#[test]
 fn new_cluster_keeps_the_log() {
     let home = Home::new();
     let (mut node, _) = with_log(&home, &[]);

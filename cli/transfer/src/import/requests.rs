@@ -143,7 +143,7 @@ pub struct ImportRequests {
     selected: Option<u16>,
     current: Option<Current>,
     /// The tag hashes of the next key, if it has any.
-    pub tags: Vec<u32>,
+    pub tags: Vec<u64>,
     /// The client flags of the next key, if it is a memcached item.
     pub flags: u32,
     batch: ImportBatch,
@@ -383,7 +383,7 @@ impl ImportRequests {
         }
         if !self.tags.is_empty() {
             request.extend([b"TAGHASHES".to_vec(), number(self.tags.len() as u64)]);
-            request.extend(self.tags.iter().map(|hash| number((*hash).into())));
+            request.extend(self.tags.iter().map(|hash| number(*hash)));
         }
         if self.flags != 0 && self.selected == Some(0) {
             request.extend([b"FLAGS".to_vec(), number(self.flags.into())]);

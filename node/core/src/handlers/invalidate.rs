@@ -57,7 +57,13 @@ pub fn invalidate(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let is = |name: &str| kind.eq_ignore_ascii_case(name.as_bytes()) && names().len() > 0;
     let invalidates = if is("tag") {
         let target = if is_soft { InvalidationTarget::SoftTag } else { InvalidationTarget::Tag };
-        Invalidates::Recorded { targets: hashes_of(names())?.into_iter().map(target).collect(), id }
+        Invalidates::Recorded {
+            targets: hashes_of(names())?
+                .into_iter()
+                .map(|hash| target(context.node.engine().shared_tag(hash)))
+                .collect(),
+            id,
+        }
     } else if is("prefix") {
         let target = if is_soft { InvalidationTarget::SoftPrefix } else { InvalidationTarget::Prefix };
         let target = |name| Ok(target(context.database, prefix(name)?));

@@ -148,7 +148,7 @@ impl Invalidations {
     /// Returns the invalidation time up to which `target` is covered by a record or a floor.
     fn logical_time_of(&self, target: &InvalidationTarget) -> u64 {
         if let Some((tables, hash)) = self.tables_of(target) {
-            return tables.iter().map(|table| table.logical_time_of(hash)).fold(self.floor.load(Acquire), u64::max);
+            return tables.iter().map(|table| table.covered_until(hash)).fold(self.floor.load(Acquire), u64::max);
         }
 
         let active = target.as_prefix().and_then(|(database, prefix, is_soft)| {

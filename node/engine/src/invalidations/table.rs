@@ -1,10 +1,12 @@
-//! A hash table of tag invalidation records, one word each, with lock-free readers and a single writer.
+//! A hash table of tag invalidation records, with lock-free readers and a single writer.
 //!
 //! ```text
-//!  level 0   256 buckets of 8 words, indexed by the top 8 bits of the hash
+//!  level 0   256 buckets of 8 words, indexed by the top 8 bits of the narrow hash
 //!  level 1   512 buckets, indexed by 9 bits, and so on; each level is allocated on first use
 //!  word      low 24 bits of the hash │ invalidation time u40          0: free
 //! ```
+//!
+//! The high 32 bits of each hash are in a second array, which only a lookup with a matching word reads.
 //!
 //! A record is stored in the first level whose bucket has a free word, so a lookup can stop at the first free word.
 //! Records are only added or advanced in time. They are never removed individually; the whole table is cleared at once.
@@ -12,8 +14,8 @@
 use super::InvalidationsFull;
 use crate::tags::{LOGICAL_TIME_END, TagHash};
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicU32, AtomicU64};
 
 /// Words per bucket: one CPU cache line.
 const BUCKET: usize = 8;
@@ -22,17 +24,39 @@ const LEVELS_MAX: usize = 20;
 
 #[derive(Debug)]
 pub(super) struct InvalidationTable {
-    levels: Vec<OnceLock<Box<[AtomicU64]>>>,
+    levels: Vec<OnceLock<Level>>,
     count: AtomicU64,
     max_entries: u64,
 }
 
+#[derive(Debug)]
+struct Level {
+    words: Box<[AtomicU64]>,
+    /// The high 32 bits of each word's hash. They are written before the word.
+    highs: Box<[AtomicU32]>,
+}
+
+impl Level {
+    fn new(number: usize) -> Level {
+        let places = || 0..BUCKET << (FIRST_BITS as usize + number);
+        Level {
+            words: places().map(|_| AtomicU64::new(0)).collect(),
+            highs: places().map(|_| AtomicU32::new(0)).collect(),
+        }
+    }
+
+    /// Returns the hash of the record at `place`, given its `low` bits.
+    fn hash_at(&self, place: usize, low: u32) -> TagHash {
+        TagHash(u64::from(self.highs[place].load(Relaxed)) << u32::BITS | u64::from(low))
+    }
+}
+
 fn key_of(hash: TagHash) -> u64 {
-    u64::from(hash.0 << FIRST_BITS >> FIRST_BITS) * LOGICAL_TIME_END
+    u64::from(hash.low() << FIRST_BITS >> FIRST_BITS) * LOGICAL_TIME_END
 }
 
 fn bucket_of(level: usize, hash: TagHash) -> usize {
-    (hash.0 >> (u32::BITS - FIRST_BITS - level as u32)) as usize * BUCKET
+    (hash.low() >> (u32::BITS - FIRST_BITS - level as u32)) as usize * BUCKET
 }
 
 impl InvalidationTable {
@@ -60,42 +84,57 @@ impl InvalidationTable {
         self.count() >= self.max_entries / 2
     }
 
-    /// Returns the invalidation time of a tag's record, or 0 if it has none.
+    /// Returns the latest invalidation time of the records that may be for a tag, or 0 if there is none.
     pub fn logical_time_of(&self, hash: TagHash) -> u64 {
+        self.latest(hash, TagHash::matches)
+    }
+
+    /// Like [`InvalidationTable::logical_time_of`], for the records that make one for `hash` redundant.
+    pub fn covered_until(&self, hash: TagHash) -> u64 {
+        self.latest(hash, TagHash::covers)
+    }
+
+    #[inline]
+    fn latest(&self, hash: TagHash, applies: impl Fn(TagHash, TagHash) -> bool) -> u64 {
         let key = key_of(hash);
-        for (number, level) in self.levels.iter().enumerate() {
-            let Some(words) = level.get() else { return 0 };
+        let mut latest = 0;
+
+        for (number, level) in self.levels.iter().map_while(OnceLock::get).enumerate() {
             let at = bucket_of(number, hash);
-            for word in &words[at..at + BUCKET] {
-                match word.load(Acquire) {
-                    0 => return 0,
-                    word if word / LOGICAL_TIME_END * LOGICAL_TIME_END == key => return word % LOGICAL_TIME_END,
-                    _ => {}
+            for place in at..at + BUCKET {
+                let word = level.words[place].load(Acquire);
+                if word == 0 {
+                    return latest;
+                }
+                if word / LOGICAL_TIME_END * LOGICAL_TIME_END == key && applies(level.hash_at(place, hash.low()), hash)
+                {
+                    latest = latest.max(word % LOGICAL_TIME_END);
                 }
             }
         }
-        0
+        latest
     }
 
     /// Adds a record or advances its time. Must be called by one thread at a time.
     pub fn put(&self, hash: TagHash, logical_time: u64) -> Result<(), InvalidationsFull> {
         let key = key_of(hash);
         for (number, level) in self.levels.iter().enumerate() {
-            let make = || (0..BUCKET << (FIRST_BITS as usize + number)).map(|_| AtomicU64::new(0)).collect();
-            let words = level.get_or_init(make);
+            let level = level.get_or_init(|| Level::new(number));
 
             let at = bucket_of(number, hash);
-            for word in &words[at..at + BUCKET] {
+            for place in at..at + BUCKET {
+                let word = &level.words[place];
                 let present = word.load(Relaxed);
                 if present == 0 {
                     if self.count() >= self.max_entries {
                         return Err(InvalidationsFull);
                     }
                     self.count.fetch_add(1, Relaxed);
+                    level.highs[place].store((hash.0 >> u32::BITS) as u32, Relaxed);
                     word.store(key | logical_time, Release);
                     return Ok(());
                 }
-                if present / LOGICAL_TIME_END * LOGICAL_TIME_END == key {
+                if present / LOGICAL_TIME_END * LOGICAL_TIME_END == key && level.hash_at(place, hash.low()) == hash {
                     word.store(present.max(key | logical_time), Release);
                     return Ok(());
                 }
@@ -106,16 +145,13 @@ impl InvalidationTable {
     }
 
     pub fn each(&self, mut visit: impl FnMut(TagHash, u64)) {
-        for (number, words) in self.levels.iter().enumerate().filter_map(|(number, level)| Some((number, level.get()?)))
-        {
-            for (at, word) in words.iter().enumerate() {
+        for (number, level) in self.levels.iter().map_while(OnceLock::get).enumerate() {
+            for (place, word) in level.words.iter().enumerate() {
                 let word = word.load(Acquire);
                 if word != 0 {
-                    let highest = ((at / BUCKET) >> number) as u32;
-                    visit(
-                        TagHash(highest << (u32::BITS - FIRST_BITS) | (word / LOGICAL_TIME_END) as u32),
-                        word % LOGICAL_TIME_END,
-                    );
+                    let highest = ((place / BUCKET) >> number) as u32;
+                    let low = highest << (u32::BITS - FIRST_BITS) | (word / LOGICAL_TIME_END) as u32;
+                    visit(level.hash_at(place, low), word % LOGICAL_TIME_END);
                 }
             }
         }
@@ -123,8 +159,8 @@ impl InvalidationTable {
 
     /// Removes all records. Must be called by one thread at a time, once no reader depends on them.
     pub fn clear(&self) {
-        for words in self.levels.iter().filter_map(OnceLock::get) {
-            for word in words {
+        for level in self.levels.iter().filter_map(OnceLock::get) {
+            for word in &level.words {
                 word.store(0, Release);
             }
         }
@@ -139,6 +175,19 @@ mod tests {
 
     fn hash_of(number: u32) -> TagHash {
         TagHash::of(&number.to_le_bytes())
+    }
+
+    #[test]
+    fn only_narrow_hashes_match_by_their_low_bits() {
+        let [narrow, first, second] = [7, 1 << 32 | 7, 2 << 32 | 7].map(TagHash);
+        let table = InvalidationTable::new(100);
+        let times = || [narrow, first, second].map(|hash| table.logical_time_of(hash));
+
+        assert_eq!(table.put(first, 5), Ok(()));
+        assert_eq!((times(), table.covered_until(narrow)), ([5, 5, 0], 0));
+
+        assert_eq!(table.put(narrow, 3), Ok(()));
+        assert_eq!(times(), [5, 5, 3]);
     }
 
     #[test]

@@ -81,15 +81,18 @@ impl NewTags {
     /// Attaches the tags to the guard's next write. Returns `false` if that value would already be invalid.
     #[inline]
     pub fn give(self, context: &Context<'_>, guard: &mut Guard<'_>, key: &[u8]) -> bool {
+        let has_tags = !self.hashes.is_empty();
+        let hashes = self.hashes.into_iter().map(|hash| context.keyspace.engine.shared_tag(hash));
+
         match self.logical_time {
             // An entry must not be newer than this node's invalidation clock, or it would survive the next
             // invalidation.
             Some(logical_time) => {
                 let logical_time = logical_time.min(context.keyspace.engine.invalidations().clock());
-                return guard.tag_since((context.database, key), logical_time, self.hashes) && !self.lacks_part;
+                return guard.tag_since((context.database, key), logical_time, hashes) && !self.lacks_part;
             }
-            None if self.hashes.is_empty() => guard.untag(),
-            None => guard.tag(self.hashes),
+            None if has_tags => guard.tag(hashes),
+            None => guard.untag(),
         }
         !self.lacks_part
     }
@@ -103,7 +106,8 @@ fn tags_of(context: &Context<'_>, key: &[u8]) -> Option<(u64, Vec<TagHash>)> {
 pub fn dump(context: &mut Context<'_>) -> Result<(), WireError> {
     match tags_of(context, context.arg(2)) {
         Some((logical_time, hashes)) => {
-            let hashes: String = hashes.iter().map(|TagHash(hash)| format!(":{hash}")).collect();
+            let shared = hashes.into_iter().map(|hash| context.keyspace.engine.shared_tag(hash));
+            let hashes: String = shared.map(|TagHash(hash)| format!(":{hash}")).collect();
             context.reply.bulk(format!("{logical_time}{hashes}"));
         }
         None => context.reply.null(),

@@ -18,6 +18,7 @@ use super::wire::{CatchUpReply, Records};
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_engine::MergeOptions;
 use dcache_protocol::NodeId;
+use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
@@ -277,6 +278,12 @@ impl Invalidator<'_> {
         let is_behind = !is_current || catch_up.lease_end.is_none() || self.lease.is_missing_invalidations();
         drop(catch_up);
         let mut records = Records { known: self.engine.invalidations().all(), completeness: Some(completeness) };
+        if view.metadata.is_formed() && view.level() < SAFE_DEFAULTS {
+            // A node that was standalone has records that release 0.3.0 cannot read.
+            for (target, _) in &mut records.known.invalidations {
+                *target = target.clone().narrow();
+            }
+        }
         if is_broken(Rule::ArchivedRecordsAreKept) {
             records.known.archived.clear();
         }

@@ -1,8 +1,8 @@
 //! The encoding of invalidation targets and records, in peer requests and in the invalidation log.
 //!
 //! ```text
-//!  target   t │ tag hashes, u32 each         k │ key hashes, u64 each
-//!           p │ database u16 │ prefix        T and P are the soft variants
+//!  target   w │ tag hashes, u64 each         t │ narrow tag hashes, u32 each
+//!           k │ key hashes, u64 each         p │ database u16 │ prefix         W, T and P are the soft variants
 //!  record   invalidation time u64 │ length u32 │ target, or one of:
 //!           a │ target        the target is in the archive
 //!           f                 the time is the floor of prefix records
@@ -19,6 +19,8 @@ use dcache_protocol::resp::value::{Value, parse_value};
 pub fn to_args(targets: &[InvalidationTarget]) -> Vec<Vec<u8>> {
     let mut tags = vec![b't'];
     let mut soft = vec![b'T'];
+    let mut wide = vec![b'w'];
+    let mut soft_wide = vec![b'W'];
     let mut keys = vec![b'k'];
     let mut args = Vec::new();
     let mut prefix = |kind: &[u8], database: &u16, bytes: &[u8]| {
@@ -27,15 +29,17 @@ pub fn to_args(targets: &[InvalidationTarget]) -> Vec<Vec<u8>> {
 
     for target in targets {
         match target {
-            InvalidationTarget::Tag(TagHash(hash)) => tags.extend_from_slice(&hash.to_le_bytes()),
-            InvalidationTarget::SoftTag(TagHash(hash)) => soft.extend_from_slice(&hash.to_le_bytes()),
+            InvalidationTarget::Tag(hash) if hash.is_narrow() => tags.extend(hash.low().to_le_bytes()),
+            InvalidationTarget::SoftTag(hash) if hash.is_narrow() => soft.extend(hash.low().to_le_bytes()),
+            InvalidationTarget::Tag(TagHash(hash)) => wide.extend(hash.to_le_bytes()),
+            InvalidationTarget::SoftTag(TagHash(hash)) => soft_wide.extend(hash.to_le_bytes()),
             InvalidationTarget::Key(KeyHash(hash)) => keys.extend_from_slice(&hash.to_le_bytes()),
             InvalidationTarget::Prefix(database, bytes) => prefix(b"p", database, bytes),
             InvalidationTarget::SoftPrefix(database, bytes) => prefix(b"P", database, bytes),
         }
     }
 
-    args.extend([tags, soft, keys].into_iter().filter(|hashes| hashes.len() > 1));
+    args.extend([tags, soft, wide, soft_wide, keys].into_iter().filter(|hashes| hashes.len() > 1));
     args
 }
 
@@ -45,7 +49,13 @@ pub(super) fn targets_of(arg: &[u8]) -> Option<Vec<InvalidationTarget>> {
         (kind @ (b't' | b'T'), tags) => {
             let (hashes, rest) = tags.as_chunks::<4>();
             let target = if *kind == b't' { InvalidationTarget::Tag } else { InvalidationTarget::SoftTag };
-            let tag = |hash: &[u8; 4]| target(TagHash(u32::from_le_bytes(*hash)));
+            let tag = |hash: &[u8; 4]| target(TagHash(u32::from_le_bytes(*hash).into()));
+            rest.is_empty().then(|| hashes.iter().map(tag).collect())
+        }
+        (kind @ (b'w' | b'W'), tags) => {
+            let (hashes, rest) = tags.as_chunks::<8>();
+            let target = if *kind == b'w' { InvalidationTarget::Tag } else { InvalidationTarget::SoftTag };
+            let tag = |hash: &[u8; 8]| target(TagHash(u64::from_le_bytes(*hash)));
             rest.is_empty().then(|| hashes.iter().map(tag).collect())
         }
         (b'k', keys) => {
@@ -197,6 +207,8 @@ mod tests {
             (InvalidationTarget::Prefix(0x103, b"page:"[..].into()), u64::MAX),
             (InvalidationTarget::Prefix(0, Box::default()), 0),
             (InvalidationTarget::SoftTag(TagHash(8)), 4),
+            (InvalidationTarget::Tag(TagHash(u64::MAX)), 4),
+            (InvalidationTarget::SoftTag(TagHash(1 << 32)), 4),
             (InvalidationTarget::SoftPrefix(1, b"x"[..].into()), 5),
         ];
         let archived = vec![(InvalidationTarget::Key(KeyHash(u64::MAX)), 6)];
@@ -212,7 +224,9 @@ mod tests {
             };
             let bytes = reply.encode();
             assert_eq!(decode(&bytes), Some(reply));
-            for length in (0..bytes.len()).filter(|length| ![33, 50, 70, 85, 102, 118, 140, 153].contains(length)) {
+
+            let record_ends = [33, 50, 70, 85, 102, 123, 144, 160, 182, 195];
+            for length in (0..bytes.len()).filter(|length| !record_ends.contains(length)) {
                 assert_eq!(decode(&bytes[..length]), None, "{length}");
             }
         }

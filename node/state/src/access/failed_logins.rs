@@ -78,7 +78,7 @@ type Source = (Option<IpAddr>, u8);
 impl FailedLogins {
     /// Records a login attempt, and returns the time for which its reply must be delayed.
     pub fn delay(&self, attempt: LoginAttempt<'_>, now: Duration) -> Duration {
-        let source = (attempt.address.map(network_of), TagHash::of(attempt.user).0.to_le_bytes()[0]);
+        let source = (attempt.address.map(network_of), TagHash::of(attempt.user).low().to_le_bytes()[0]);
         if attempt.is_accepted {
             let backlogs = self.0.lock();
             return backlogs.by_source.get(&source).map_or(Duration::ZERO, |backlog| backlog.end.saturating_sub(now));

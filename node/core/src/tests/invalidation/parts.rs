@@ -42,6 +42,38 @@ fn page_is_invalidated_by_any_tag_of_its_parts() {
     }
 }
 
+/// Returns two tags that releases up to 0.3.0 could not tell apart.
+fn colliding_tags() -> (String, String) {
+    let mut names = std::collections::HashMap::new();
+    let collides = |number: u32| {
+        let name = format!("t{number}");
+        Some((names.insert(TagHash::of(name.as_bytes()).narrow(), name.clone())?, name))
+    };
+
+    (0..).find_map(collides).expect("32 bits collide")
+}
+
+#[test]
+fn only_tags_of_earlier_releases_collide() {
+    let (own, other) = colliding_tags();
+    let [new, old] = [0, 1].map(|owner| key_of(owner, 3, 0));
+    let narrow = TagHash::of(own.as_bytes()).low();
+
+    let transcript = format!(
+        "SET {new} v TAGS 1 {own} => +OK
+         SET {old} v TAGDUMP 1:{narrow} => +OK
+         TAG HAS {new} {own} {other} => :1
+         TAG ADD {old} {own} => :0
+         INVALIDATE TAG {other} => +OK
+         MGET {new} {old} => *2 $1 v $-1
+         INVALIDATE TAG {own} => +OK
+         GET {new} => $-1"
+    );
+    for nodes in [1, 3] {
+        play(&mut leased(nodes).client(0, ListenerKind::Gateway), &transcript);
+    }
+}
+
 #[test]
 fn tagsof_keys_obey_acl_slot_and_tag_limits() {
     let cluster = leased(1);

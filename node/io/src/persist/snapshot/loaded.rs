@@ -75,7 +75,7 @@ impl LoadedSnapshot {
     }
 
     /// Returns the hashes of a key's tags, which no command exposes.
-    pub fn tags_of(&self, database: u16, key: &[u8]) -> Vec<u32> {
+    pub fn tags_of(&self, database: u16, key: &[u8]) -> Vec<u64> {
         self.node.replicator().tags_of(database, key)
     }
 
