@@ -412,7 +412,7 @@ fn waiter_passes_requests_queued_for_its_other_key() {
 }
 
 #[test]
-fn key_is_held_while_its_waiters_other_key_is_locked() {
+fn key_is_held_for_a_locked_out_waiter() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let mut first = waiting(&cluster, "BLPOP k other 0");

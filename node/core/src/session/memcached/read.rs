@@ -59,12 +59,14 @@ pub(super) fn next<'a>(input: &'a [u8], value_bytes_max: usize, searched: &mut u
         *searched = input.len();
         return NextInInput::Wanted(1);
     };
+
     let line = input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]);
     let mut args: Vec<&[u8]> = Vec::with_capacity(8);
     args.extend(line.split(|byte| *byte == b' ').filter(|arg| !arg.is_empty()).take(ARGS_MAX + 1));
     if args.len() > ARGS_MAX {
         return NextInInput::Closed(b"CLIENT_ERROR line too long\r\n".to_vec());
     }
+
     let at = end + 1;
     let length = match (args.first().copied().unwrap_or_default(), args.len()) {
         (b"set" | b"add" | b"replace" | b"append" | b"prepend" | b"cas", 5..) => args[4],
@@ -79,6 +81,7 @@ pub(super) fn next<'a>(input: &'a [u8], value_bytes_max: usize, searched: &mut u
     if length > value_bytes_max {
         return NextInInput::Request(MemcachedRequest { args, data: None, excess: length + 2, frame: None }, at);
     }
+
     let whole = at + length + 2;
     if input.len() < whole {
         return NextInInput::Wanted(whole - input.len());

@@ -42,7 +42,7 @@ fn page_is_invalidated_by_any_tag_of_its_parts() {
     }
 }
 
-/// Returns two tags that releases up to 0.3.0 could not tell apart.
+/// Returns two tags whose narrow hashes are equal.
 fn colliding_tags() -> (String, String) {
     let mut names = std::collections::HashMap::new();
     let collides = |number: u32| {

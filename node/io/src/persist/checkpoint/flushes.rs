@@ -86,7 +86,7 @@ impl UnsavedFlushes {
 impl Store {
     /// Notes a flush of `database`, or of all keys. Returns whether the recorder thread has work to do.
     pub(in crate::persist) fn note_flush(&self, database: Option<u16>) -> bool {
-        // As in Redis, stopping without a save undoes a `FLUSHDB`.
+        // Operators undo a `FLUSHDB` by stopping Redis without a save.
         if database.is_some() && self.core.saves().interval_ms().is_some() && !self.write_log().is_on() {
             return false;
         }

@@ -128,7 +128,11 @@ impl Saver {
         let is_suspended = !self.is_encrypted && saves.settings().is_some_and(|it| it.without_dump.is_some());
 
         if is_suspended && why_unwritable(&self.redis).is_none() {
-            saves.update(|state| state.settings.iter_mut().for_each(|settings| settings.without_dump = None));
+            saves.update(|state| {
+                if let Some(settings) = &mut state.settings {
+                    settings.without_dump = None;
+                }
+            });
         }
     }
 
