@@ -44,7 +44,7 @@ fn page_is_invalidated_by_any_tag_of_its_parts() {
 
 /// Returns two tags whose narrow hashes are equal.
 fn colliding_tags() -> (String, String) {
-    let mut names = std::collections::HashMap::new();
+    let mut names = std::collections::BTreeMap::new();
     let collides = |number: u32| {
         let name = format!("t{number}");
         Some((names.insert(TagHash::of(name.as_bytes()).narrow(), name.clone())?, name))
