@@ -291,7 +291,12 @@ impl Replicator<'_> {
 
         let mut state = partition.state.lock();
         self.replication.stop_stream(partition, &mut state.stream);
-        if state.replica.take().is_some() {
+        if let Some(replica) = state.replica.take() {
+            // A reply may ask for its entries only after the partition has moved away.
+            if replica.is_primary() {
+                state.ended = (replica.configuration().term, replica.commit());
+            }
+
             state.comparing = Comparing::default();
             state.reservations.release(None, &self.replication.reserved_bytes);
             self.replication.trim(partition, None);
