@@ -12,6 +12,10 @@ use tokio::time::{Instant, sleep};
 /// Delay between attempts to reach the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Time after which a proposal from the data plane is replaced, for the default failure timeout. If its message was lost,
+/// it delays all later changes, including those that paused partitions wait for.
+const REPLACE_AFTER: Duration = Duration::from_secs(1);
+
 /// Proposes `command` to `log`, forwarding it to the leader if necessary, and waits for it to commit.
 pub async fn commit(
     host: &impl Host,
@@ -113,7 +117,7 @@ async fn extend_invalidation_clock(host: &impl Host) {
 
 /// Proposes a command that its source produces again if it fails. `purpose` is for the log.
 async fn propose(host: &impl Host, command: Command, purpose: &str) {
-    if let Err(error) = host.commit(command, host.shared().failure_timeout().proposal()).await {
+    if let Err(error) = host.commit(command, host.shared().failure_timeout().scale(REPLACE_AFTER)).await {
         tracing::debug!("failed to {purpose}: {}", error.message);
     }
 }

@@ -215,6 +215,8 @@ fn regression_seeds_pass() {
         (2038007, "an addition that makes a sorted set large evicts keys, and then does not fit"),
         (2042199, "a write stops evicting half-way, because it has found more protected entries"),
         (2042989, "MSET evicts keys for its first value, and its second does not fit"),
+        (2047915, "a switchover waits for an earlier proposal, which an outage of the leader has lost"),
+        (2049467, "a committed flush is unconfirmed, because its partition has moved away before the reply"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
