@@ -475,7 +475,7 @@ impl Source {
                 if let Ok(mut guard) = engine.reserve_and_lock(slot, NS, reserve + 40, *now_ms) {
                     match random.below(4) {
                         0 => guard.untag(),
-                        1 => guard.tag((0..random.below(4)).map(|_| TagHash(random.below(9) as u64))),
+                        1 => guard.tag((0..random.below(4)).map(|_| TagHash(random.below(9)))),
                         _ => {}
                     }
                     guard.set(database, &key, ValueRef::String(&value), expires_at_ms, NS, *now_ms).expect("room");
@@ -499,14 +499,14 @@ impl Source {
             16 => *now_ms += random.below(100),
             17 => drop(engine.expire_step(0, *now_ms, usize::MAX)),
             20..22 => {
-                let tags = (0..random.below(4)).map(|_| TagHash(random.below(9) as u64));
+                let tags = (0..random.below(4)).map(|_| TagHash(random.below(9)));
                 engine.lock(slot).set_tags(database, &key, tags, *now_ms).expect("taken");
             }
             22 => {
                 let invalidations = engine.invalidations();
                 let subject = match random.below(4) {
                     0 => InvalidationTarget::Prefix(database, key[..1].into()),
-                    _ => InvalidationTarget::Tag(TagHash(random.below(9) as u64)),
+                    _ => InvalidationTarget::Tag(TagHash(random.below(9))),
                 };
                 invalidations
                     .put(&[subject], invalidations.clock() + 1, false, *now_ms)
