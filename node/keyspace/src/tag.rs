@@ -71,8 +71,8 @@ fn has_tag(tags: &BTreeSet<TagHash>, tag: TagHash) -> bool {
     tags.iter().any(|own| own.matches(tag))
 }
 
-/// Applies `change` to the key's tags for each named tag, and replies with the number added or removed. The new tags get the current
-/// invalidation time.
+/// Applies `change` to the key's tags for each named tag, and replies with the number added or removed. The new
+/// tags get the current invalidation time.
 fn change(
     context: &mut Context<'_>,
     change: impl Fn(&mut BTreeSet<TagHash>, TagHash) -> bool,

@@ -247,7 +247,6 @@ impl Session {
         Advance { consumed, step, commit_waits: Vec::new(), held: Vec::new() }
     }
 
-    /// Parses the request at the start of `input`, in the connection's protocol.
     /// Treats the value that is arriving like one above memcached's item size limit, if `fits` rejects its length.
     /// Returns `true` in that case.
     pub(super) fn refuse_value_unless(&mut self, input: &[u8], fits: impl FnOnce(usize) -> bool) -> bool {
@@ -257,6 +256,7 @@ impl Session {
         self.reading.refuses_value
     }
 
+    /// Parses the request at the start of `input`, in the connection's protocol.
     fn next_memcached<'a>(&mut self, input: &'a [u8]) -> NextInInput<'a> {
         let value_bytes_max = if self.reading.refuses_value { 0 } else { VALUE_BYTES_MAX };
 
