@@ -18,12 +18,15 @@
 //! with the largest surplus above its guaranteed minimum. This is max-min fairness: a large namespace cannot empty a
 //! small one, and a namespace at its minimum never loses entries to another. Namespaces with [`Policy::None`] release
 //! only dead space. Within the victim namespace, the stripe being written to evicts, unless it holds less than its fair
-//! share. In that case the stripe that holds the most evicts.
+//! share. In that case the stripe that holds the most evicts. An entry counts as at most one segment in that comparison, or
+//! the stripe of a large value would evict everything, up to that value, before any other stripe evicts.
 
 mod admission;
+mod buffers;
 mod unevictable;
 
 pub use admission::Writer;
+pub use buffers::{BURST_BYTES_MAX, burst_bytes_max};
 
 use crate::pages::{Arena, Need, PAGE, PageRun};
 use crate::policy::Policy;
@@ -80,6 +83,9 @@ struct NamespaceBudget {
     /// The portions of `bytes` and of `shares` that are protected from eviction (`stripe/protected.rs`).
     protected: AtomicU64,
     protected_shares: Box<[AtomicU64]>,
+    /// The portions of `bytes` and of `shares` by which evictable entries are larger than a segment.
+    oversize: AtomicU64,
+    oversize_shares: Box<[AtomicU64]>,
 }
 
 impl NamespaceBudget {
@@ -90,8 +96,14 @@ impl NamespaceBudget {
         if max != u64::MAX && overdraft::lifts_namespace_max() { u64::MAX } else { max }
     }
 
-    fn evictable_share(&self, stripe: usize) -> u64 {
-        self.shares[stripe].load(Relaxed).saturating_sub(self.protected_shares[stripe].load(Relaxed))
+    /// Returns the bytes of `stripe` by which eviction is balanced.
+    fn weight(&self, stripe: usize) -> u64 {
+        let ignored = self.protected_shares[stripe].load(Relaxed) + self.oversize_shares[stripe].load(Relaxed);
+        self.shares[stripe].load(Relaxed).saturating_sub(ignored)
+    }
+
+    fn total_weight(&self) -> u64 {
+        self.bytes.load(Relaxed).saturating_sub(self.protected.load(Relaxed) + self.oversize.load(Relaxed))
     }
 
     /// Charges `pages` to the account and returns their size in bytes. Returns `None` if that would exceed the maximum.
@@ -117,6 +129,8 @@ impl Budget {
             shares: (0..stripes).map(|_| AtomicU64::new(0)).collect(),
             protected: AtomicU64::new(0),
             protected_shares: (0..stripes).map(|_| AtomicU64::new(0)).collect(),
+            oversize: AtomicU64::new(0),
+            oversize_shares: (0..stripes).map(|_| AtomicU64::new(0)).collect(),
         };
         Budget {
             arena,
@@ -269,6 +283,19 @@ impl Budget {
         debug_assert!(total >= before, "a stripe protected {before} bytes of a total of {total}");
     }
 
+    /// Records that the bytes by which one of a stripe's evictable entries is larger than a segment have changed.
+    #[inline]
+    pub fn change_oversize(&self, namespace: NamespaceId, stripe: usize, before: u64, after: u64) {
+        if before == after {
+            return;
+        }
+
+        let account = self.of(namespace);
+        account.oversize.fetch_add(after.wrapping_sub(before), Relaxed);
+        let share = account.oversize_shares[stripe].fetch_add(after.wrapping_sub(before), Relaxed);
+        debug_assert!(share >= before, "released {before} oversize bytes from a stripe's share of {share}");
+    }
+
     /// Copies the counts of rejected writes into `stats`, extending it for namespaces that have no other activity.
     pub fn add_refused(&self, stats: &mut Vec<NamespaceCounters>) {
         for (id, namespace) in self.namespaces.iter().enumerate() {
@@ -402,13 +429,12 @@ impl Budget {
     /// Returns whether `stripe` holds at least its fair share of the namespace's evictable memory, to within one segment.
     fn has_its_share(&self, namespace: NamespaceId, stripe: usize) -> bool {
         let account = self.of(namespace);
-        let share = account.evictable_share(stripe) + self.segment_bytes_max;
-        share >= account.bytes.load(Relaxed).saturating_sub(account.protected.load(Relaxed)) / self.stripes as u64
+        account.weight(stripe) + self.segment_bytes_max >= account.total_weight() / self.stripes as u64
     }
 
     /// Returns the stripe that holds most of the namespace's evictable memory.
     fn richest(&self, namespace: NamespaceId) -> usize {
-        (0..self.stripes).max_by_key(|stripe| self.of(namespace).evictable_share(*stripe)).unwrap_or(0)
+        (0..self.stripes).max_by_key(|stripe| self.of(namespace).weight(*stripe)).unwrap_or(0)
     }
 
     /// Returns whether `bytes` would not fit even after evicting everything evictable. Avoids evicting for a write that

@@ -81,7 +81,7 @@ mod table;
 mod tags;
 mod value;
 
-pub use budget::Writer;
+pub use budget::{BURST_BYTES_MAX, Writer, burst_bytes_max};
 pub use class::Class;
 pub use compression::CompressionEstimate;
 pub use guard::{

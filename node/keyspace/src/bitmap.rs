@@ -55,7 +55,8 @@ fn change<R>(
         None => {
             let before =
                 context.lock(key).peek(context.database, key, context.now_ms).map(|entry| entry.value().bytes());
-            let mut guard = context.reserve_and_lock(key, namespace, bytes.max(before.unwrap_or(0) as usize))?;
+            let length = bytes.max(before.unwrap_or(0) as usize);
+            let mut guard = context.reserve_for_built(key, length, length)?;
 
             let (mut value, expires_at_ms) = match guard.peek(context.database, key, context.now_ms) {
                 Some(entry) => (string_of(entry.value())?.to_vec(), entry.expires_at_ms()),
@@ -282,7 +283,7 @@ pub fn bitop(context: &mut Context<'_>) -> Result<(), WireError> {
         context.delete_for_nothing(target)?;
     } else {
         let namespace = context.namespace_of(target);
-        let mut guard = context.reserve_and_lock(target, namespace, length)?;
+        let mut guard = context.reserve_for_built(target, length, length)?;
         let expires_at_ms = context.expiry_of_write(namespace, None);
         guard.classify(Class::Data);
         context.put(&mut guard, target, ValueRef::String(&result), expires_at_ms, namespace)?;

@@ -8,8 +8,8 @@ use super::{KeyPlace, Keyspace};
 use crate::events::{EventClass, KeyEvent};
 use crate::namespaces::Namespaces;
 use dcache_engine::{
-    Class, ENTRY_OVERHEAD, EntryRef, Guard, Kind, NamespaceId, OutOfMemory, Refused, Stream, StreamId, ValueRef,
-    Writer, charge,
+    Class, ENTRY_OVERHEAD, EntryRef, Guard, Kind, NamespaceId, OutOfMemory, Refused, SlotRole, Stream, StreamId,
+    ValueRef, Writer, charge,
 };
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
@@ -273,6 +273,18 @@ impl<'a> Context<'a> {
         value_bytes: usize,
     ) -> Result<Guard<'a>, WireError> {
         self.reserve_and_lock_place(self.place_of(key), key, namespace, value_bytes)
+    }
+
+    /// Like [`Context::reserve_and_lock`], for a string of `length` bytes that the command builds. The journal copies
+    /// it whole, so it is refused before it evicts anything unless it fits beside that copy.
+    pub fn reserve_for_built(&self, key: &[u8], length: usize, reserve: usize) -> Result<Guard<'a>, WireError> {
+        let engine = &self.keyspace.engine;
+        let place = self.place_of(key);
+        if engine.role(place.slot.number()) == SlotRole::Journaled && !engine.may_buffer(length as u64, 1) {
+            return Err(self.namespaces.out_of_memory(self.database, key));
+        }
+
+        self.reserve_and_lock_place(place, key, self.namespace_of(key), reserve)
     }
 
     /// Fails if a namespace has no room for all of its keys and values among `pairs`, so that a request that does not fit

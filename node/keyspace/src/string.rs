@@ -528,7 +528,7 @@ pub fn setrange(context: &mut Context<'_>) -> Result<(), WireError> {
 
     let mut reserve = end.saturating_sub(length_before);
     loop {
-        let mut guard = context.reserve_and_lock(key, namespace, reserve)?;
+        let mut guard = context.reserve_for_built(key, end, reserve)?;
         let (mut value, expires_at_ms) = match guard.peek(context.database, key, context.now_ms) {
             Some(entry) if end.saturating_sub(string(entry.value())?.len()) <= reserve => {
                 (string(entry.value())?.to_vec(), entry.expires_at_ms())

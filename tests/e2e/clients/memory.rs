@@ -230,6 +230,22 @@ fn value_that_cannot_fit_evicts_nothing() {
 }
 
 #[test]
+fn built_value_that_replicas_cannot_fit_evicts_nothing() {
+    let home = Home::busy();
+    let start = |number| Node::start(&home, &format!("n{number}"), &["--memory", "64MiB"]);
+    let nodes = formed(&home, (1..=3).map(start).collect(), 1);
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    let small = "s".repeat(20_000);
+    for number in 0..2400 {
+        assert_eq!(client.request(&["SET", &format!("cached:{number}"), &small, "EX", "1000"]), "+OK\r\n");
+    }
+
+    assert!(client.request(&["SETRANGE", "built", "41943040", "x"]).starts_with("-OOM"));
+    assert!(client.request(&["SETBIT", "built", "335544320", "1"]).starts_with("-OOM"));
+    assert_eq!(client.request(&["DBSIZE"]), ":2400\r\n");
+}
+
+#[test]
 fn large_request_buffers_are_returned_to_the_os() {
     let home = Home::busy();
     let node = Node::start(&home, "n1", &["--memory", "256MiB"]);

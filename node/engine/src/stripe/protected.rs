@@ -53,12 +53,14 @@ pub(super) struct Protection {
     pub bytes: u64,
 }
 
-/// The heap bytes of one large collection if it is protected, or would be under [`Scope::Cached`] in place of
-/// [`Scope::All`]. Otherwise 0.
+/// The heap memory of one large collection that does not count when eviction is balanced between stripes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct KeptHeap {
     namespace: NamespaceId,
+    /// All bytes if it is protected, or would be under [`Scope::Cached`] in place of [`Scope::All`]. Otherwise 0.
     bytes: u64,
+    /// The bytes by which it is larger than a segment, if it is evictable.
+    oversize: u64,
 }
 
 impl<'a> Traits<'a> {
@@ -203,8 +205,13 @@ impl Stripe {
             false => self.is_data(namespace, traits),
         };
 
-        let bytes = if is_kept { self.heap_of(bytes, &layout) as u64 } else { 0 };
-        self.set_kept_heap(handle, KeptHeap { namespace, bytes });
+        // Whole pages keep most edits away from the shared counters.
+        let heap = self.heap_of(bytes, &layout);
+        let oversize = heap.saturating_sub(self.segment_bytes_max) / PAGE * PAGE;
+
+        let bytes = if is_kept { heap as u64 } else { 0 };
+        let oversize = if is_kept && self.protects_some(namespace) { 0 } else { oversize as u64 };
+        self.set_kept_heap(handle, KeptHeap { namespace, bytes, oversize });
     }
 
     pub(super) fn set_kept_heap(&mut self, handle: u32, kept: KeptHeap) {
@@ -214,6 +221,11 @@ impl Stripe {
         }
 
         let before = std::mem::replace(&mut self.kept_heaps[index], kept);
+        if (before.namespace, before.oversize) != (kept.namespace, kept.oversize) {
+            self.budget.change_oversize(before.namespace, self.number, before.oversize, 0);
+            self.budget.change_oversize(kept.namespace, self.number, 0, kept.oversize);
+        }
+
         if before.bytes > 0 {
             self.space(before.namespace).protection.heap_bytes -= before.bytes;
         }

@@ -428,12 +428,17 @@ impl Stripe {
     /// Moves a walked segment with a single surviving entry to the tail of `queue`, without copying.
     fn move_whole(&mut self, number: u32, queue: u8) {
         let now = self.now;
+        let segment_bytes_max = self.segment_bytes_max;
         let segment = self.segment_mut(number);
         segment.begun = now;
         let namespace = segment.namespace;
         let old = usize::from(segment.queue);
         let live = u64::from(segment.live);
+
+        let oversize_before = segment.oversize(segment_bytes_max);
         segment.queue = queue;
+        let oversize = segment.oversize(segment_bytes_max);
+        self.budget.change_oversize(namespace, self.number, oversize_before, oversize);
 
         let space = self.space(namespace);
         space.walk = None;

@@ -31,6 +31,11 @@ impl Segment {
         (self.len - self.live) as usize * 4 >= self.run.len()
     }
 
+    /// Returns the bytes by which an evictable segment is larger than `segment_bytes_max`.
+    pub(super) fn oversize(&self, segment_bytes_max: usize) -> u64 {
+        if self.queue == PROTECTED { 0 } else { self.run.len().saturating_sub(segment_bytes_max) as u64 }
+    }
+
     /// Returns the dead space if the segment is worth compacting, which takes at least a sixteenth of it.
     pub(super) fn compactable_bytes(&self) -> Option<u32> {
         // The unused end does not count, because the copy would have one too.
@@ -252,13 +257,15 @@ impl Stripe {
             begun: self.now,
         };
 
+        if self.free_segments.is_empty() && self.segments.len() >= SEGMENTS_MAX as usize {
+            self.give(namespace, segment.run);
+            return None;
+        }
+        self.budget.change_oversize(namespace, self.number, 0, segment.oversize(self.segment_bytes_max));
+
         if let Some(number) = self.free_segments.pop() {
             self.segments[number as usize] = Some(segment);
             return Some(number);
-        }
-        if self.segments.len() >= SEGMENTS_MAX as usize {
-            self.give(namespace, segment.run);
-            return None;
         }
         self.segments.push(Some(segment));
         Some(self.segments.len() as u32 - 1)
@@ -340,6 +347,12 @@ impl Stripe {
             space.sparse.retain(|sparse| *sparse != number);
         }
         self.free_segments.push(number);
+        self.release_segment(segment);
+    }
+
+    /// Returns the pages of a segment that has been removed from the stripe.
+    pub(super) fn release_segment(&mut self, segment: Segment) {
+        self.budget.change_oversize(segment.namespace, self.number, segment.oversize(self.segment_bytes_max), 0);
         self.give(segment.namespace, segment.run);
     }
 }

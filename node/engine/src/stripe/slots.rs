@@ -15,7 +15,7 @@ impl Stripe {
         for number in 1..self.segments.len() as u32 {
             if let Some(segment) = self.segments[number as usize].take() {
                 items += u64::from(segment.items);
-                self.give(segment.namespace, segment.run);
+                self.release_segment(segment);
             }
         }
 

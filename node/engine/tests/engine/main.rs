@@ -12,6 +12,7 @@ mod held;
 mod history;
 mod inspect;
 mod journal;
+mod large;
 mod misses;
 mod model;
 mod parts;

@@ -20,6 +20,7 @@ use crate::state::{Buffers, Shared};
 use crate::sys::exemption::Exemption;
 use crate::sys::os;
 use dcache_core::Node;
+use dcache_engine::{BURST_BYTES_MAX, burst_bytes_max};
 use heap::Heap;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -35,9 +36,6 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A worker takes a sample whenever it has received 1/`RECEIVED_PART` of the limit, but at least `RECEIVED_BYTES_MIN`.
 const RECEIVED_PART: u64 = 256;
 const RECEIVED_BYTES_MIN: u64 = 256 << 10;
-
-/// The maximum excess that is subtracted from the limit immediately.
-const BURST_BYTES_MAX: u64 = 128 << 20;
 
 /// Each timed sample restores 1/`RESTORED_PART` of the limit, but at most `RESTORED_BYTES_MAX`. This is slow on purpose,
 /// because another burst often follows.
@@ -86,15 +84,10 @@ const COPIES_IN_CLUSTER: u64 = 3;
 
 /// Returns `false` if the buffers for a value of `bytes` would evict entries, and still leave too little to store it.
 pub fn may_receive(core: &Node, bytes: u64) -> bool {
-    let limit = core.engine().limit_bytes();
     let view = core.view();
     let is_alone = view.owns_everything() && !view.has_replicas();
 
-    let buffered = if is_alone { bytes } else { bytes * COPIES_IN_CLUSTER };
-    let left = limit - buffered.min(burst_max(buffered, limit));
-
-    // A value also needs a margin, into which the engine copies entries.
-    core.engine().used_bytes() <= left || bytes + limit / 16 <= left
+    core.engine().may_buffer(bytes, if is_alone { 1 } else { COPIES_IN_CLUSTER })
 }
 
 /// Makes the node evict entries whenever transactions, scripts and other client state need their memory.
@@ -348,7 +341,7 @@ fn burst_of((taken, code): (u64, u64), engine: u64, buffered: u64, limit: u64) -
     let headroom = HEADROOM_BYTES.max(limit / 16);
     let within_bound = granted_overhead(limit).saturating_sub(code.min(CODE_BYTES + HEADROOM_BYTES) + headroom);
     let above_bound = taken.saturating_sub(engine + within_bound.max((64u64 << 20).saturating_sub(limit) / 3));
-    above_allowance(taken, engine, limit).max(above_bound).min(burst_max(buffered, limit))
+    above_allowance(taken, engine, limit).max(above_bound).min(burst_bytes_max(buffered, limit))
 }
 
 fn granted_overhead(limit: u64) -> u64 {
@@ -358,13 +351,6 @@ fn granted_overhead(limit: u64) -> u64 {
 /// Returns the distance of resident memory from the documented bound.
 fn spare_bytes((taken, code): (u64, u64), limit: u64) -> u64 {
     (limit + granted_overhead(limit)).saturating_sub(taken + code)
-}
-
-/// Returns the maximum immediate deduction. It is halved while client buffers are very large, because they may hold a
-/// value that needs space in the cache.
-fn burst_max(buffered: u64, limit: u64) -> u64 {
-    let half = BURST_BYTES_MAX / 2;
-    (limit / 3 * 2).min(if buffered > half { half } else { BURST_BYTES_MAX })
 }
 
 /// A tracker of the overhead that stays above the allowance for several samples.
