@@ -168,7 +168,6 @@ fn full_disk_leaves_audit_gap_without_blocking() {
 #[test]
 fn snapshot_waits_for_space_without_affecting_clients() {
     let lab = Lab::new(1);
-    // Each of the 1,024 partitions needs at least one page.
     let disk = Disk::of_size(&lab, "snapshots", "16m");
     let args = disk.command_prefix();
     let node = lab.start_with(0, Path::Direct, &args.iter().map(String::as_str).collect::<Vec<_>>(), &[]);

@@ -10,17 +10,18 @@ use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub enum SnapshotVerb {
-    /// Write a snapshot of all keys to a directory
+    /// Write a snapshot of all keys as of one instant
     ///
-    /// The snapshot's directory is named after the current time. Each node writes the partitions that it serves to a
-    /// subdirectory named after the node. If all nodes share DIR, it holds the complete snapshot. If DIR is local to
-    /// each node, merge the nodes' snapshot directories into one, for example with `rsync -a`, before you verify or
-    /// restore the snapshot. File names never collide.
+    /// The snapshot's directory is named after the current time. With --to, the nodes write it: to an S3 bucket, or to a
+    /// directory that they share or each have on their own disk. In a directory, the keys of each node are also copied to
+    /// another node. With --download, this command writes the whole snapshot.
     Create(SnapshotCreate),
-    /// List the complete snapshots in a local directory, newest first
+    /// List complete snapshots, newest first
     #[command(visible_alias = "ls")]
     List(SnapshotList),
-    /// Verify that a snapshot is complete and intact; does not need a running node
+    /// Verify that a snapshot is complete and intact
+    ///
+    /// Files that are not on this machine are read from the cluster's nodes.
     Verify(SnapshotVerify),
     /// Restore a snapshot into the same cluster or a different one
     Restore(SnapshotRestore),
@@ -29,10 +30,23 @@ pub enum SnapshotVerb {
 }
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("destination").args(["to", "download"]).required(true))]
 pub struct SnapshotCreate {
-    /// Destination directory; must exist on every node and be writable by the node's user
+    /// Destination of the nodes: s3://BUCKET/PREFIX, or a directory that exists on every node
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
-    pub to: String,
+    pub to: Option<String>,
+
+    /// Destination on this machine, to which the keys are streamed; may also be s3://BUCKET/PREFIX
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, conflicts_with_all = ["rate", "no_wait"])]
+    pub download: Option<PathBuf>,
+
+    /// Number of complete snapshots to keep in the directory of --download; older ones are deleted
+    #[arg(long, value_name = "N", conflicts_with = "to", value_parser = clap::value_parser!(u16).range(1..))]
+    pub keep: Option<u16>,
+
+    /// Key that encrypts a download: file:PATH, env:NAME or command:LINE; nodes use their own
+    #[arg(long, env = "DCACHE_PERSIST_KEY", value_name = "WHERE")]
+    pub persist_key: Option<KeySource>,
 
     /// Maximum write rate per node, such as 40MiB/s, or `unlimited` [default: 64MiB/s]
     #[arg(long, value_name = "SIZE/s", value_parser = rate)]
@@ -44,9 +58,9 @@ pub struct SnapshotCreate {
 
 #[derive(Debug, Args)]
 pub struct SnapshotList {
-    /// Directory that contains the snapshots
-    #[arg(value_name = "DIR", default_value = ".", value_hint = ValueHint::DirPath)]
-    pub dir: PathBuf,
+    /// Directory on this machine, or s3://BUCKET/PREFIX [default: the destinations that the cluster uses]
+    #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
+    pub dir: Option<PathBuf>,
 }
 
 /// Flags that supply the keys for encrypted snapshots.
@@ -60,11 +74,11 @@ pub struct KeyFlags {
 
 #[derive(Debug, Args)]
 pub struct SnapshotVerify {
-    /// Snapshot directory
+    /// Snapshot directory, or s3://BUCKET/PREFIX/NAME
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub dir: PathBuf,
 
-    /// Also load every key, as a restore would
+    /// Also decode every key, as a restore would
     #[arg(long)]
     pub deep: bool,
 
@@ -74,7 +88,7 @@ pub struct SnapshotVerify {
 
 #[derive(Debug, Args)]
 pub struct SnapshotRestore {
-    /// Snapshot directory
+    /// Snapshot directory, or s3://BUCKET/PREFIX/NAME
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub dir: PathBuf,
 
@@ -85,6 +99,10 @@ pub struct SnapshotRestore {
     /// Action to take if a key already exists in the cluster
     #[arg(long, value_name = "WHAT", default_value = "replace")]
     pub on_conflict: OnConflict,
+
+    /// Restore the intact keys of a damaged snapshot, and exit with code 9
+    #[arg(long)]
+    pub partial: bool,
 
     /// Read the whole snapshot and report its contents without making changes
     #[arg(long)]
@@ -99,19 +117,28 @@ pub struct SnapshotRestore {
 }
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("new").multiple(true).args(["every", "keep", "to"]).conflicts_with("off"))]
+#[command(group = ArgGroup::new("destination").args(["to", "download"]))]
+#[command(group = ArgGroup::new("new").multiple(true).args(["every", "keep", "to", "download"]).conflicts_with("off"))]
 pub struct SnapshotSchedule {
     /// Interval between snapshots, such as 6h
-    #[arg(long, value_name = "DUR", value_parser = duration, requires_all = ["keep", "to"])]
+    #[arg(long, value_name = "DUR", value_parser = duration, requires_all = ["keep", "destination"])]
     pub every: Option<Duration>,
 
     /// Number of complete snapshots to keep; older ones are deleted once a new one is complete
-    #[arg(long, value_name = "N", requires_all = ["every", "to"])]
+    #[arg(long, value_name = "N", requires_all = ["every", "destination"])]
     pub keep: Option<u16>,
 
-    /// Destination directory; must exist on every node and be writable by the node's user
+    /// Destination of the nodes: s3://BUCKET/PREFIX, or a directory that exists on every node
     #[arg(long, value_name = "DIR", requires_all = ["every", "keep"], value_hint = ValueHint::DirPath)]
     pub to: Option<String>,
+
+    /// Destination on this machine; the command keeps running, and takes the snapshots itself
+    #[arg(long, value_name = "DIR", requires_all = ["every", "keep"], value_hint = ValueHint::DirPath)]
+    pub download: Option<PathBuf>,
+
+    /// Key that encrypts the downloads: file:PATH, env:NAME or command:LINE; nodes use their own
+    #[arg(long, env = "DCACHE_PERSIST_KEY", value_name = "WHERE")]
+    pub persist_key: Option<KeySource>,
 
     /// Disable automatic snapshots; existing snapshots are kept
     #[arg(long)]

@@ -483,7 +483,8 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
     (
         "snapshot create",
         &[
-            ("dcache snapshot create --to /backup/dcache", "write a snapshot on every node and wait for it to finish"),
+            ("dcache snapshot create --to s3://backups/dcache", "have the nodes upload a snapshot, and wait for it"),
+            ("dcache snapshot create --download /backup/dcache --keep 7", "stream a snapshot to this machine"),
             (
                 "dcache snapshot create --to /backup/dcache --rate 20MiB/s --no-wait",
                 "limit the rate, and print the operation id without waiting",
@@ -493,8 +494,8 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
     (
         "snapshot list",
         &[
-            ("dcache snapshot list /backup/dcache", "list complete snapshots, newest first"),
-            ("dcache snapshot list /backup/dcache -o wide", "include how long each one took"),
+            ("dcache snapshot list", "list the cluster's snapshots, newest first"),
+            ("dcache snapshot list /backup/dcache -o wide", "list a directory, with how long each one took"),
         ],
     ),
     (
@@ -506,7 +507,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
             ),
             (
                 "dcache snapshot verify 2026-12-24T215500Z --deep --persist-key file:disk.key",
-                "load every key of an encrypted snapshot",
+                "decode every key of an encrypted snapshot",
             ),
         ],
     ),

@@ -1,11 +1,12 @@
 //! `dcache export`: writes the keys of the cluster or of one namespace to an RDB, NDJSON or CSV file.
 //!
-//! The file is written atomically, so it is either complete or absent.
+//! The keys are those of one instant. The file is written atomically, so it is either complete or absent.
 
 mod local;
 mod rows;
 
 use crate::args::{ExportArgs as Args, Server};
+use crate::frozen::FrozenKeys;
 use dcache_app::CommandFuture;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
@@ -19,7 +20,8 @@ use dcache_node::SavedKeys;
 use dcache_protocol::size::format_size;
 use dcache_protocol::text::counted;
 use dcache_rdb::RdbVersion;
-use dcache_rdb::export::{Export, ExportFilter};
+use dcache_rdb::export::Export;
+use dcache_rdb::payload::libraries_of;
 use local::LocalServer;
 use rows::{RowWriter, TextFormat};
 use serde::Serialize;
@@ -30,8 +32,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// Maximum number of attempts. The export restarts if a partition's primary changes while it runs.
+/// Maximum number of attempts. The export restarts if a node fails while it runs.
 const TRIES: u32 = 3;
+
+/// The limits on the number and total size of function libraries.
+const LIBRARIES_MAX: usize = 1 << 16;
+const LIBRARY_BYTES_MAX: usize = 512 << 20;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -83,12 +89,7 @@ async fn run_export(app: &App, args: &Args) -> Result<Exit> {
         )?;
         return Ok(Exit::Ok);
     }
-    let mut signals = CliSignals::listen()?;
-    tokio::select! {
-        // Dropping the `write` future removes the partial file.
-        signal = signals.next() => Ok(signal),
-        done = write(app, args) => done,
-    }
+    write(app, args, &mut CliSignals::listen()?).await
 }
 
 /// Returns the output path and the text format. `None` means RDB.
@@ -100,13 +101,16 @@ fn target(args: &Args) -> (&Path, Option<TextFormat>) {
     }
 }
 
-async fn write(app: &App, args: &Args) -> Result<Exit> {
+async fn write(app: &App, args: &Args, signals: &mut CliSignals) -> Result<Exit> {
     let (path, _) = target(args);
     if path.as_os_str() == "-" {
         // Buffer in a temporary file, because the export may restart and stdout cannot be rewound.
         let whole =
             tempfile::NamedTempFile::new().map_err(|error| unwritable(Path::new("a temporary file"), &error))?;
-        let exit = write_to(app, args, whole.path()).await?;
+        let exit = write_to(app, args, whole.path(), signals).await?;
+        if exit != Exit::Ok {
+            return Ok(exit);
+        }
 
         let mut file = File::open(whole.path()).map_err(|error| unwritable(whole.path(), &error))?;
         let mut bytes = vec![0; 1 << 20];
@@ -118,34 +122,51 @@ async fn write(app: &App, args: &Args) -> Result<Exit> {
         }
     }
 
-    write_to(app, args, path).await
+    write_to(app, args, path, signals).await
 }
 
-async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
-    if let Some(dir) = &args.data_dir {
-        let (mut gateway, source) = open_directory(app, args, dir).await?;
-        let mut file = ExportFile::create(path).map_err(|error| unwritable(path, &error))?;
-        let report = fill(app, args, &mut gateway, &source, &mut file).await?;
-        return finish(app, args, path, file, &report);
-    }
-
-    let (mut gateway, source) = connect(app, args).await?;
-
-    for _ in 0..TRIES {
-        let before = gateway.primaries().await?;
-        let mut file = ExportFile::create(path).map_err(|error| unwritable(path, &error))?;
-        let report = fill(app, args, &mut gateway, &source, &mut file).await?;
-        if gateway.primaries().await? != before {
-            app.out.status("partitions moved during the export, so keys may be missing; restarting the export");
-            continue;
+async fn write_to(app: &App, args: &Args, path: &Path, signals: &mut CliSignals) -> Result<Exit> {
+    let open = async {
+        match &args.data_dir {
+            Some(dir) => open_directory(app, args, dir).await,
+            None => connect(app, args).await,
         }
+    };
+    let (mut gateway, source) = tokio::select! {
+        signal = signals.next() => return Ok(signal),
+        opened = open => opened?,
+    };
 
-        return finish(app, args, path, file, &report);
+    let mut tries = 0;
+    loop {
+        // Dropping the file removes it.
+        let mut file = ExportFile::create(path).map_err(|error| unwritable(path, &error))?;
+        let mut keys = FrozenKeys::with_random_id();
+        let filled = tokio::select! {
+            signal = signals.next() => Err(signal),
+            filled = fill(app, args, (&mut gateway, &mut keys), &source, &mut file) => Ok(filled),
+        };
+
+        tries += 1;
+        let was_frozen = keys.is_incomplete();
+        keys.end(&mut gateway).await;
+
+        match filled {
+            Err(signal) => return Ok(signal),
+            Ok(Ok(report)) => return finish(app, args, path, file, &report),
+            Ok(Err(error))
+                if was_frozen
+                    && tries < TRIES
+                    && args.data_dir.is_none()
+                    && !file.has_failed
+                    && error.exit != Exit::Auth =>
+            {
+                app.out.status(&format!("{}; restarting the export", clean(&error.message)));
+                (gateway, _) = connect(app, args).await?;
+            }
+            Ok(Err(error)) => return Err(error),
+        }
     }
-
-    Err(CliError::new(Exit::Conflict, format!("{} was not written", path.display()))
-        .why("partitions kept moving between nodes")
-        .hint("wait for the moves to finish: dcache op list"))
 }
 
 /// Puts the complete file in its place, and reports the result.
@@ -202,42 +223,42 @@ async fn connect(app: &App, args: &Args) -> Result<(GatewayClient, ExportSource)
 async fn fill<'a>(
     app: &App,
     args: &Args,
-    gateway: &mut GatewayClient,
+    (gateway, frozen): (&mut GatewayClient, &mut FrozenKeys),
     source: &ExportSource,
     file: &mut ExportFile,
 ) -> Result<ExportReport<'a>> {
     let (path, format) = target(args);
     let mut rows = format.map(RowWriter::new);
-    let own_pattern = args.pattern.as_ref().map(|pattern| pattern.as_bytes().to_vec());
-    let wanted = ExportFilter {
-        databases: args.db.map_or_else(|| gateway.databases(), |number| vec![number]),
-        pattern: own_pattern.or_else(|| gateway.prefix().map(|prefix| glob_of_prefix(prefix.as_bytes()))),
-        // Redis 5 and 6 do not support functions, and abort when a file contains a library.
-        has_libraries: format.is_none()
-            && args.namespace.is_none()
-            && args.pattern.is_none()
-            && args.version.is_none_or(|version| version >= RdbVersion::REDIS_7),
-        version: args.version.or(format.map(|_| RdbVersion::REDIS_7_4)),
+    let mut export = match args.server {
+        Some(Server::Valkey) => Export::for_valkey(),
+        _ => Export::new(args.version.or(format.map(|_| RdbVersion::REDIS_7_4))),
     };
-    let mut export = if args.server == Some(Server::Valkey) { Export::for_valkey(wanted) } else { Export::new(wanted) };
+
+    // Redis 5 and 6 do not support functions, and abort when a file contains a library.
+    let has_functions = format.is_none() && args.version.is_none_or(|version| version >= RdbVersion::REDIS_7);
+    if has_functions && args.namespace.is_none() && args.pattern.is_none() {
+        let payload = gateway.call(&["FUNCTION", "DUMP"]).await?;
+        let libraries = libraries_of(payload.as_bytes().unwrap_or_default(), LIBRARIES_MAX, LIBRARY_BYTES_MAX);
+        for code in libraries.map_err(CliError::failed)? {
+            export.file.library(&code);
+        }
+    }
+
+    let own_pattern = args.pattern.as_ref().map(|pattern| pattern.as_bytes().to_vec());
+    let pattern = own_pattern.or_else(|| gateway.prefix().map(|prefix| glob_of_prefix(prefix.as_bytes())));
+    let database = args.db.or(if let [only] = gateway.databases()[..] { Some(only) } else { None });
+    frozen.begin(gateway, database, pattern).await?;
 
     let shown = TransferProgress::start(&app.out, None);
-    let mut selected = None;
-    while let Some(batch) = export.next_batch() {
-        if selected != Some(batch.database) {
-            gateway.call(&[&b"SELECT"[..], batch.database.to_string().as_bytes()]).await?;
-            selected = Some(batch.database);
-        }
+    while let Some(chunk) = frozen.next_chunk(gateway).await? {
+        export.add_chunk(&chunk, |entry| gateway.is_inside_of(entry.database, &entry.key)).map_err(CliError::failed)?;
 
-        let replies = gateway.pipeline(&batch.requests).await?;
-        export.take_replies(replies).map_err(|text| CliError::from_reply(&text))?;
-        export.keep(|database, key| gateway.is_inside_of(database, key));
-
-        let bytes = export.take_bytes();
+        let bytes = export.file.take();
         let written = match &mut rows {
             Some(rows) => rows.take(&bytes).and_then(|text| file.write(&text)),
             None => file.write(&bytes),
         };
+        file.has_failed = written.is_err();
         written.map_err(|error| unwritable(path, &error))?;
         shown.show(file.bytes, export.keys, 0);
     }
@@ -295,11 +316,12 @@ fn unwritable(path: &Path, error: &io::Error) -> CliError {
 struct ExportFile {
     new_file: NewFile,
     bytes: u64,
+    has_failed: bool,
 }
 
 impl ExportFile {
     fn create(path: &Path) -> io::Result<ExportFile> {
-        Ok(ExportFile { new_file: NewFile::create(path, 0o666)?, bytes: 0 })
+        Ok(ExportFile { new_file: NewFile::create(path, 0o666)?, bytes: 0, has_failed: false })
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {

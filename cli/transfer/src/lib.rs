@@ -7,5 +7,6 @@
 pub mod args;
 pub mod encoding;
 pub mod export;
+pub mod frozen;
 pub mod import;
 mod rows;

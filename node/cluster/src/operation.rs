@@ -32,7 +32,6 @@ mod split;
 use crate::failover::Configuration;
 use crate::metadata::{Command, Metadata, OperationStep};
 use crate::repair::{Members, leaving_nodes, quorum_depends_on};
-use crate::snapshot;
 use dcache_protocol::operation::{Move, MoveState, Operation, OperationId, OperationKind, OperationState, Pace};
 use dcache_protocol::text::{counted, counted_as};
 use dcache_protocol::{NodeId, NodeState, PartitionId, Share};
@@ -78,7 +77,6 @@ pub struct Operations {
     last_turn: Option<Duration>,
     /// The minimum interval between rounds at the operation's current pace.
     turn_interval: Duration,
-    snapshot: snapshot::SnapshotWatch,
     split: split::SplitAttempts,
 }
 
@@ -132,10 +130,8 @@ impl Operations {
             {
                 Vec::new()
             }
+            _ if operation.kind == OperationKind::Snapshot => Vec::new(),
             OperationState::Cancelling => self.cancel(operation, metadata),
-            _ if operation.kind == OperationKind::Snapshot => {
-                self.snapshot.step(now, metadata, operation).map(NextAction::Step).into_iter().collect()
-            }
             _ if metadata.wanted_split().is_some() => {
                 self.split.step(now, metadata, operation).map(NextAction::Step).into_iter().collect()
             }
@@ -355,8 +351,7 @@ impl Operations {
 
         if !is_any {
             let done = operation.count(MoveState::Done);
-            let what = if operation.snapshot.is_some() { "partitions had been written" } else { "moves had completed" };
-            let why = Some(format!("by an operator; {done} of {} {what}", operation.moves.len()));
+            let why = Some(format!("by an operator; {done} of {} moves had completed", operation.moves.len()));
             steps.push(NextAction::Step(OperationStep::End { state: OperationState::Cancelled, why }));
         }
         steps

@@ -392,10 +392,9 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ),
     (
         "sync",
-        "Sends redis-cli --rdb one file with the keys of all nodes. No replication stream follows, so Redis cannot be \
-         a replica of dcache. The file is not a point-in-time snapshot: each value is written as it was when read, \
-         because nodes do not fork. If partitions move during the transfer, the connection closes without the \
-         end-of-file marker.",
+        "Sends redis-cli --rdb one file with the keys of all nodes as of one instant; on the cluster port, with those of \
+         that node. No replication stream follows, so Redis cannot be a replica of dcache. If a node fails during the \
+         transfer, the connection closes before the end of the file.",
     ),
     ("time", "Returns the median of the nodes' clocks. A node never returns the same microsecond twice."),
     (

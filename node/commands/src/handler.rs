@@ -167,6 +167,11 @@ pub enum Handler {
     Sync,
     Replconf,
 
+    SnapshotBegin,
+    SnapshotRead,
+    SnapshotEnd,
+    SnapshotHelp,
+
     Multi,
     Exec,
     Discard,

@@ -54,6 +54,8 @@ impl InternalFlags {
     pub const FLUSHES: InternalFlags = InternalFlags(1 << 19);
     /// The command scans a collection. It runs only on the primary, because each change of node restarts the scan.
     pub const SCANS_COLLECTION: InternalFlags = InternalFlags(1 << 20);
+    /// The command freezes the keys of all databases, so it must hold every slot of the cluster at one instant.
+    pub const FREEZES: InternalFlags = InternalFlags(1 << 21);
 
     /// Returns the union of the two sets.
     pub const fn or(self, other: InternalFlags) -> InternalFlags {

@@ -114,6 +114,8 @@ pub enum Routing {
     /// The primaries that the client wrote to report which replicas have those writes. This also applies on the cluster
     /// port.
     WaitForReplicas,
+    /// Runs on the node that an argument names: `SNAPSHOT READ`.
+    Named,
 }
 
 /// The rule for merging the replies to a command that was split by key owner.
@@ -481,7 +483,8 @@ impl Command {
     /// Returns `true` if the command reads the names or the number of a database's keys.
     #[inline]
     pub fn lists_keys(&self) -> bool {
-        self.internal_flags.has(InternalFlags::OF_DATABASE) && self.is_read()
+        (self.internal_flags.has(InternalFlags::OF_DATABASE) && self.is_read())
+            || self.internal_flags.has(InternalFlags::FREEZES)
     }
 
     /// Returns `true` if the command lists or flushes keys, which may be in any slot.

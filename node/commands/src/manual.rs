@@ -90,6 +90,7 @@ pub fn at_gateway(routing: Routing) -> &'static str {
     match routing {
         Routing::Local => "Runs locally on the node that receives it.",
         Routing::Single => "Runs on the node that owns the key.",
+        Routing::Named => "Runs on the node that it names.",
         Routing::Split(_) => {
             "Each owner runs it for its own keys, and the replies are merged. It is atomic across nodes."
         }

@@ -25,6 +25,7 @@ mod row;
 mod scripting;
 mod server;
 mod sets;
+mod snapshot;
 mod sorted_sets;
 mod streams;
 mod strings;
@@ -58,6 +59,7 @@ const GROUPS: &[&[Command]] = &[
     geo::ROWS,
     others::ROWS,
     tags::ROWS,
+    snapshot::ROWS,
 ];
 
 /// All commands and subcommands. Each entry's `id` is its index in this array.

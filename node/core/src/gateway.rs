@@ -37,6 +37,7 @@ mod retry;
 pub(crate) mod scan;
 pub(crate) mod scripts;
 mod serve;
+pub(crate) mod snapshot;
 mod split;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -23,6 +23,7 @@ pub(crate) mod saves;
 pub(crate) mod scan;
 pub(crate) mod scripting;
 pub(crate) mod server;
+pub(crate) mod snapshot;
 mod state;
 pub(crate) mod sync;
 pub(crate) mod transaction;

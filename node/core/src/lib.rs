@@ -55,6 +55,7 @@ pub use dcache_state::time::Clock;
 pub use dcache_state::view::View;
 pub use gateway::admit::Settled;
 pub use gateway::{PendingReply, ReplyOutcome, Served};
+pub use handlers::sync::FileRequest;
 pub use node::{BUSY_TIMEOUT, BusyNodes, Node, PartitionStats, files, key_moves, maxmemory, saving, settings, tuning};
 pub use round::RemoteCall;
 pub use session::{Advance, Session, Step};

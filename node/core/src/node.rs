@@ -368,6 +368,7 @@ impl Node {
             let now = self.now();
             self.invalidator().maintain_invalidations(now);
             self.flush_when_due(worker);
+            self.replicator().expire_frozen();
             self.replication().write_log.check_progress(now);
             self.lease.check_clocks(&self.time);
             self.locks.sweep(now, &self.scripts.sweep(now));

@@ -182,6 +182,7 @@ fn route_gateway<'a>(
 ) -> Result<Route<'a>, WireError> {
     match command.routing {
         Routing::Local
+        | Routing::Named
         | Routing::WaitForReplicas
         | Routing::Broadcast
         | Routing::Stats

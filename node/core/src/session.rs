@@ -343,6 +343,11 @@ impl Session {
         Advance { consumed: cursor.consumed, step, commit_waits, held }
     }
 
+    /// Returns the options of the RDB file that the client has asked for.
+    pub fn file_request(&self) -> crate::FileRequest {
+        self.state.file
+    }
+
     /// Refuses the incomplete request at the start of `input`, if it would store an argument whose length
     /// `fits` rejects. Returns `true` in that case; [`Session::advance`] then skips the request as it arrives. Call it
     /// only after [`Step::NeedInput`].

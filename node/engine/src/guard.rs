@@ -534,12 +534,20 @@ impl<'a> Guard<'a> {
         word.ok_or(OutOfMemory)
     }
 
-    /// Offers an entry to [`crate::Journal::preserve`]. Returns the number of bytes that the journal was given.
+    /// Passes the hash of a key and its entry to `visit`, even if it has expired, unless it is missing or invalidated.
+    pub fn visit_stored(&mut self, database: u16, key: &[u8], visit: impl FnOnce(u64, crate::Visit<'_>)) {
+        let hash = self.hash(database, key);
+        if let Some(found) = self.stripe.find(self.slot, hash, database, key) {
+            self.stripe.visit_original(self.slot, found.word, |entry| visit(hash, entry));
+        }
+    }
+
+    /// Offers an entry to [`crate::Journal::preserve`].
     #[cold]
-    pub fn preserve(&mut self, database: u16, key: &[u8]) -> usize {
+    fn preserve(&mut self, database: u16, key: &[u8]) {
         let hash = self.hash(database, key);
         let found = self.stripe.find(self.slot, hash, database, key);
-        self.stripe.preserve(self.slot, hash, found.map(|found| found.word))
+        self.stripe.preserve(self.slot, hash, found.map(|found| found.word));
     }
 
     /// Deletes an entry and counts the deletion. Returns `false` if the key does not exist.

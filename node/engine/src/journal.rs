@@ -227,16 +227,16 @@ pub trait Journal: Send + Sync + Debug {
         false
     }
 
-    /// Returns whether [`Journal::preserve`] should get the entry with `hash`, which may be about to change. Called under
-    /// the stripe lock while [`Engine::preserve_entries`] is on, even if there is no such entry.
-    fn needs_entry(&self, slot: u16, hash: u64) -> bool {
+    /// Returns the readers that need the entry with `hash`, which may be about to change. Called under the stripe lock
+    /// while [`Engine::preserve_entries`] is on, even if there is no such entry.
+    fn readers_of(&self, slot: u16, hash: u64) -> Vec<u64> {
         let _ = (slot, hash);
-        false
+        Vec::new()
     }
 
-    /// Receives the entry that [`Journal::needs_entry`] has asked for, unless it is missing or invalidated.
-    fn preserve(&self, entry: Visit<'_>) {
-        let _ = entry;
+    /// Receives the entry that `readers` need, unless it is missing or invalidated.
+    fn preserve(&self, entry: Visit<'_>, readers: &[u64]) {
+        let _ = (entry, readers);
     }
 
     /// Reports that an entry expired, or was evicted or invalidated. Not called for replica slots, or unless
@@ -261,7 +261,7 @@ pub trait Journal: Send + Sync + Debug {
 }
 
 impl Engine {
-    /// Starts or stops offering each entry to the journal before it is changed or evicted. Flushes offer nothing.
+    /// Starts or stops offering each entry to the journal before it is changed, evicted or cleared.
     pub fn preserve_entries(&self, is_on: bool) {
         self.watch.is_preserving.store(is_on, Relaxed);
     }

@@ -195,6 +195,15 @@ impl<'a> ValueRef<'a> {
         }
     }
 
+    /// Returns the bytes to reserve before the value is stored. If these fit, its heap memory does too, so that the write
+    /// evicts nothing in vain.
+    pub fn bytes_to_reserve(self) -> usize {
+        match self {
+            ValueRef::Large(large) => large.heap_bytes() + crate::pages::PAGE,
+            _ => self.beside_key().len(),
+        }
+    }
+
     /// Returns the value's size in bytes. For a large collection, this is its heap size.
     pub fn bytes(self) -> u64 {
         match self {

@@ -21,7 +21,7 @@ mod damaged;
 pub mod dir;
 mod dump;
 mod empty;
-mod file;
+pub(crate) mod file;
 #[cfg(test)]
 mod fixture;
 mod flushed;
@@ -33,7 +33,7 @@ mod reading;
 mod recorder;
 mod retention;
 mod rules;
-mod seal;
+pub(crate) mod seal;
 pub mod snapshot;
 mod split;
 mod standalone;
@@ -92,7 +92,7 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// not serving.
 const THREADS_MAX: usize = 8;
 
-/// This node's persistent store: its partition files, invalidation log and snapshot progress.
+/// This node's persistent store: its partition files and its logs.
 #[derive(Debug)]
 pub struct Store {
     core: Arc<Node>,
@@ -375,6 +375,11 @@ impl Store {
             return None;
         }
         Some(Command::Change { from: me, changes })
+    }
+
+    /// Returns the node's data directory.
+    pub fn data_dir(&self) -> &Path {
+        &self.data_dir
     }
 
     /// Returns the number of bytes of keys that this process has saved.

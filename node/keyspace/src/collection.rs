@@ -28,8 +28,8 @@ const COUNT_MAX: usize = 10_000;
 /// Extra bytes reserved for each edit, because a small collection may be reallocated as a whole.
 const BLOCK_HEADROOM: usize = 1024;
 
-/// Size from which a write reserves all of its memory at once, so that it evicts nothing unless it fits. That costs a lookup.
-pub(crate) const LARGE_EDIT_BYTES: usize = 16 << 10;
+/// Size from which an edit reserves all of its memory at once, so that it evicts nothing unless it fits. That costs a lookup.
+const LARGE_EDIT_BYTES: usize = 1 << 10;
 
 /// The keyspace events of an edit, in order. Empty if the edit changed nothing.
 pub(super) type EventNames = &'static [&'static str];
@@ -302,7 +302,7 @@ impl<'a> Context<'a> {
 
         // Hold the lock while emitting the events.
         let mut guard =
-            self.reserve_and_lock(key, self.namespace_of(key), ValueRef::from(&value).beside_key().len())?;
+            self.reserve_and_lock(key, self.namespace_of(key), ValueRef::from(&value).bytes_to_reserve())?;
         self.put_collection(&mut guard, key, value, None, NewTags::default())?;
         self.notify(class, event, key);
         Ok(())

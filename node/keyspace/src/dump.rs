@@ -300,7 +300,7 @@ pub(crate) fn restore_value(context: &mut Context<'_>, purpose: Purpose) -> Resu
     let namespace = context.namespace_of(key);
     let bytes = match &value {
         Value::String(text) => text.len() + item.map_or(0, |_| ITEM_BYTES),
-        collection => ValueRef::from(collection).beside_key().len(),
+        collection => ValueRef::from(collection).bytes_to_reserve(),
     };
     let mut guard = context.reserve_and_lock(key, namespace, bytes + tags.bytes_needed())?;
 

@@ -393,8 +393,9 @@ fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
         return rename_between_slots(context, replaces, namespace);
     }
 
-    // A large collection keeps its allocation, so reserve only the bytes stored beside the key.
-    let bytes_of = |value: ValueRef<'_>| value.beside_key().len();
+    // A large collection keeps its allocation, which only another namespace must find room for.
+    let stays = context.namespace_of(source) == namespace;
+    let bytes_of = |value: ValueRef<'_>| if stays { value.beside_key().len() } else { value.bytes_to_reserve() };
     let visited = context.lock(source).peek(context.database, source, context.now_ms).map(|e| bytes_of(e.value()));
     let mut guard = context.reserve_and_lock(target, namespace, visited.unwrap_or(0))?;
     if !replaces && is_there(&mut guard, target) {
@@ -489,7 +490,7 @@ fn rename_between_slots(context: &Context<'_>, replaces: bool, namespace: Namesp
     let (value, expires_at_ms) = taken.ok_or(WireError::NoSuchKey)?;
 
     let put = |key: &[u8], value: Value, namespace: NamespaceId, expires_at_ms: Option<u64>| {
-        let reserve = ValueRef::from(&value).beside_key().len() + heritage.tags.len();
+        let reserve = ValueRef::from(&value).bytes_to_reserve() + heritage.tags.len();
         let mut guard = match context.reserve_and_lock(key, namespace, reserve) {
             Ok(guard) => guard,
             Err(error) => return Err((error, value)),
@@ -597,7 +598,7 @@ fn put_copy(
     replaces: bool,
 ) -> Result<bool, WireError> {
     let namespace = context.namespaces.of(database, target);
-    let reserve = ValueRef::from(&value).beside_key().len() + heritage.tags.len();
+    let reserve = ValueRef::from(&value).bytes_to_reserve() + heritage.tags.len();
     let mut guard = context.reserve_and_lock_in(database, target, namespace, reserve)?;
     if !replaces && guard.peek(database, target, context.now_ms).is_some() {
         return Ok(false);

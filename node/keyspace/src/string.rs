@@ -14,7 +14,6 @@ pub use compare::{delex, digest, is_comparison};
 pub use increx::increx;
 pub use many::{Msetex, msetex, msetnx};
 
-use crate::collection::LARGE_EDIT_BYTES;
 use crate::events::EventClass;
 use crate::fills::late_fill_error;
 use crate::number::{Extended, parse_integer};
@@ -245,10 +244,13 @@ pub fn setnx(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Size from which `MSET` checks that all of its values fit before it evicts anything.
+const LARGE_MSET_BYTES: usize = 16 << 10;
+
 /// Implements `MSET key value [key value ...]`.
 pub fn mset(context: &mut Context<'_>) -> Result<(), WireError> {
     let pairs = || (1..context.args.len()).step_by(2).map(|at| (context.arg(at), context.arg(at + 1)));
-    if context.args.iter().map(<[u8]>::len).sum::<usize>() >= LARGE_EDIT_BYTES {
+    if context.args.iter().map(<[u8]>::len).sum::<usize>() >= LARGE_MSET_BYTES {
         context.check_room(pairs())?;
     }
 

@@ -168,7 +168,7 @@ pub const CHECKS: &[Check] = &[
         level: Warning,
         finds: "the latest scheduled snapshot failed or could not start",
         why: "the newest backup is older than intended",
-        runbook: "Check that the directory exists on every node, is writable and has space. `dcache events` gives \
+        runbook: "Check that every node can reach the destination, and that it is writable and has space. `dcache events` gives \
                   the reason. The snapshot is retried automatically.",
     },
     Check {
@@ -176,8 +176,7 @@ pub const CHECKS: &[Check] = &[
         level: Warning,
         finds: "no scheduled snapshot has completed for more than two intervals",
         why: "the newest backup is older than intended",
-        runbook: "Look for a paused, blocked or slow operation with `dcache op list`, because only one can run at a \
-                  time.",
+        runbook: "Look for a paused, blocked or slow snapshot with `dcache op list`.",
     },
     Check {
         id: "SRC-01",

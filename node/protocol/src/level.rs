@@ -45,7 +45,7 @@ pub const SETTINGS: u16 = 3;
 /// The first level that supports rolling restarts.
 pub const RESTARTS: u16 = 3;
 
-/// The first level that supports snapshots.
+/// The first level that supports snapshots, with one file per partition.
 pub const SNAPSHOTS: u16 = 3;
 
 /// The first level at which the failure timeout may differ from the default.

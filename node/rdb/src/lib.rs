@@ -17,6 +17,8 @@
 
 mod bytes;
 mod checksum;
+pub mod chunk;
+pub mod cursor;
 pub mod export;
 pub mod file;
 mod pack;

@@ -4,13 +4,11 @@
 
 mod fast_paths;
 
-use super::export::{Export, ExportFilter, RequestBatch};
 use super::file::{Checksum, FileReader, KeyRecord, LastUse, Record};
-use super::payload::{PayloadReader, body_of, of_libraries, of_value};
+use super::payload::{PayloadReader, body_of, of_value};
 use super::value::{Element, StreamCounts};
 use super::write::{FileWriter, ValueWriter};
 use super::{Id, RdbKind, RdbVersion, types};
-use dcache_protocol::resp::value::Value;
 use dcache_test_size::sized;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -329,102 +327,4 @@ fn file_version_is_raised_when_required() {
         let last = std::iter::from_fn(|| reader.next_record().unwrap()).last();
         assert_eq!((reader.version(), last), (version, Some(Record::End(Checksum::Right))));
     }
-}
-
-/// Simulates a server with a few strings, where each `SCAN` page repeats the last key of the previous page.
-#[test]
-fn export_skips_duplicate_and_deleted_keys() {
-    let payload = |text: &str| of_value(written(RdbKind::String, RdbVersion::REDIS_7, &[Element::Text(text.into())]));
-    let mut export =
-        Export::new(ExportFilter { databases: vec![0, 3], pattern: None, has_libraries: true, version: None });
-    let mut file = Vec::new();
-    while let Some(RequestBatch { database, requests }) = export.next_batch() {
-        let reply = |request: &Vec<Vec<u8>>| {
-            let word = |at: usize| String::from_utf8(request[at].clone()).unwrap();
-            match &word(0)[..] {
-                "FUNCTION" => Value::Bulk(of_libraries([&b"#!lua name=a"[..]].into_iter())),
-                "SCAN" => {
-                    let page: u32 = word(1).parse().unwrap();
-                    let names = [page, page + 1].map(|name| Value::Bulk(name.to_string().into_bytes()));
-                    let next = if page == 3 { "0".into() } else { (page + 1).to_string() };
-                    Value::Array(vec![Value::Bulk(next.into_bytes()), Value::Array(names.into())])
-                }
-                // Key 0 is deleted before its size is fetched, and key 1 before its value is.
-                "MEMORY" if word(2) == "0" => Value::Null,
-                "MEMORY" => Value::Integer(5 << 20),
-                "DUMP" if word(1) == "1" => Value::Null,
-                "DUMP" => Value::Bulk(payload(&word(1))),
-                "PEXPIRETIME" => Value::Integer(if word(1) == "2" { 1000 } else { -1 }),
-                other => panic!("{other}"),
-            }
-        };
-        assert!(requests.len() <= 2, "large values must be fetched one at a time: {database} {requests:?}");
-        export.take_replies(requests.iter().map(reply).collect()).unwrap();
-        export.keep(|database, name| database == 0 || name == b"4");
-        file.extend(export.take_bytes());
-    }
-    assert_eq!(export.keys, 4);
-    let (end, head) = export.finish();
-    assert_eq!(head, None);
-    file.extend(end);
-    let keys: Vec<_> = records(&file, 100)
-        .0
-        .into_iter()
-        .filter_map(|record| match record {
-            Record::Key(key) => Some((key.database, String::from_utf8(key.name).unwrap(), key.expires_at_ms)),
-            _ => None,
-        })
-        .collect();
-    let key = |database, name: &str, expires_at_ms| (database, name.to_string(), expires_at_ms);
-    assert_eq!(keys, [key(0, "2", Some(1000)), key(0, "3", None), key(0, "4", None), key(3, "4", None)]);
-}
-
-#[test]
-fn large_collections_are_exported_in_chunks() {
-    let bulk = |text: &str| Value::Bulk(text.as_bytes().to_vec());
-    let array = |texts: &[&str]| Value::Array(texts.iter().map(|text| bulk(text)).collect());
-    let page = |next: &str, texts: &[&str]| Value::Array(vec![bulk(next), array(texts)]);
-    let replies = |request: &[Vec<u8>]| {
-        let line: Vec<&str> = request.iter().map(|word| std::str::from_utf8(word).unwrap()).collect();
-        match line[..] {
-            ["SCAN", ..] => page("0", &["hash", "list", "set", "gone"]),
-            ["MEMORY", ..] => Value::Integer(100 << 20),
-            ["TYPE", "gone"] => Value::Simple("none".into()),
-            ["TYPE", key] => Value::Simple(key.into()),
-            ["PEXPIRETIME", _] => Value::Integer(7),
-            ["LLEN" | "SCARD" | "HLEN", _] => Value::Integer(200),
-            ["LRANGE", _, "0", "1"] => array(&["a", "a"]),
-            ["LRANGE", _, "2", "3"] => array(&["b"]),
-            ["LRANGE", ..] => array(&[]),
-            // A scan may return an element twice.
-            ["SSCAN", _, "0", "COUNT", "2"] => page("9", &["a", "b"]),
-            ["SSCAN", _, "9", ..] => page("0", &["b", "c"]),
-            ["HSCAN", _, "0", ..] => page("5", &["f", "v", "g", "v"]),
-            ["HSCAN", _, "5", ..] => page("0", &["f", "w", "h", "v"]),
-            ["HPEXPIRETIME", _, "FIELDS", "2", "f", "g"] => Value::Array(vec![Value::Integer(-2), Value::Integer(5)]),
-            ["HPEXPIRETIME", _, "FIELDS", "1", "h"] => Value::Array(vec![Value::Integer(-1)]),
-            _ => panic!("{line:?}"),
-        }
-    };
-    let mut export = Export::streamed(vec![0]);
-    export.take_replies(vec![Value::Bulk(of_libraries(std::iter::empty()))]).unwrap();
-    let mut file = export.take_bytes();
-    while let Some(RequestBatch { requests, .. }) = export.next_batch() {
-        export.take_replies(requests.iter().map(|request| replies(request)).collect()).unwrap();
-        file.extend(export.take_bytes());
-    }
-    file.extend(export.finish().0);
-    let (found, end) = records(&file, file.len());
-    assert_eq!(end, Ok(()));
-    let elements: Vec<Element> = found
-        .into_iter()
-        .filter_map(|record| if let Record::Element(element) = record { Some(element) } else { None })
-        .collect();
-    let field =
-        |field: &str, expires_at_ms| Element::Field { field: field.into(), value: b"v".to_vec(), expires_at_ms };
-    let item = |text: &str| Element::Item(text.into());
-    let member = |text: &str| Element::Member(text.into());
-    let expected =
-        [field("g", Some(5)), field("h", None), item("a"), item("a"), item("b"), member("a"), member("b"), member("c")];
-    assert_eq!(elements, expected);
 }

@@ -244,13 +244,6 @@ impl FileWriter {
         self.key_of(database, key, expires_at_ms, written.number, &written.value);
     }
 
-    /// Writes a key like [`FileWriter::key`], but reuses the value's buffer to avoid holding a large value twice.
-    pub fn large_key(&mut self, database: u64, key: &[u8], expires_at_ms: Option<u64>, written: EncodedValue) {
-        self.key_of(database, key, expires_at_ms, written.number, &[]);
-        let head = std::mem::replace(&mut self.out, written.value);
-        self.out.splice(0..0, head);
-    }
-
     /// Writes a key like [`FileWriter::key`], given the type byte and the encoded value.
     pub fn key_of(&mut self, database: u64, key: &[u8], expires_at_ms: Option<u64>, number: u8, value: &[u8]) {
         if self.database != Some(database) {

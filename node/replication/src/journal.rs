@@ -68,12 +68,12 @@ impl Journal for Replication {
         self.of_slot(slot).is_some_and(|(_, partition)| partition.is_loading.load(Acquire))
     }
 
-    fn needs_entry(&self, slot: u16, hash: u64) -> bool {
-        self.claim_for_dump(slot, hash)
+    fn readers_of(&self, slot: u16, hash: u64) -> Vec<u64> {
+        self.frozen_keys.claim(slot, hash, None)
     }
 
-    fn preserve(&self, entry: Visit<'_>) {
-        self.add_to_dump(entry);
+    fn preserve(&self, entry: Visit<'_>, readers: &[u64]) {
+        self.frozen_keys.add(entry, readers);
     }
 
     fn expired(&self, slot: u16, at_ms: u64) {

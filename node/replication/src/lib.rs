@@ -44,6 +44,7 @@ pub mod effect;
 #[cfg(test)]
 mod fixture;
 mod freshness;
+pub mod frozen;
 pub mod groups;
 pub mod guard;
 pub mod invalidated;
@@ -225,7 +226,7 @@ pub struct Replication {
     pub clean: CleanSlots,
     /// The changes that are on their way to the write log on disk.
     pub write_log: WriteLog,
-    frozen_keys: dump::FrozenKeys,
+    frozen_keys: frozen::FrozenKeys,
     /// The namespaces that entries are about to get.
     pub reclassification: reclassification::Reclassification,
     /// Set by [`Replicator::trust_incomplete_files`].
@@ -356,7 +357,7 @@ impl Replication {
             stamps: WriteStamps::default(),
             clean: CleanSlots::default(),
             write_log: WriteLog::default(),
-            frozen_keys: dump::FrozenKeys::default(),
+            frozen_keys: frozen::FrozenKeys::default(),
             reclassification: reclassification::Reclassification::default(),
             trusts_incomplete_files: AtomicBool::new(false),
             files: Mutex::default(),

@@ -7,15 +7,13 @@
 //! As in a full sync, each chunk is read after the preceding changes have been emitted, and effects are idempotent.
 //! Replaying the output in order therefore reproduces the partition as of the last step. Concurrent changes are
 //! buffered in memory (the *tap*) until they are emitted. The tap is bounded: if the file is written too slowly, the
-//! save must start again from scratch. Each save has its own buffer, so a stalled snapshot does not hold up
-//! persistence.
+//! save must start again from scratch. Each save has its own buffer.
 //!
 //! The last step runs at a barrier (`barrier.rs`), so it splits no request that holds locks on this node. Rounds
 //! can still be open in the log of a replica, of a new primary, or at shutdown. The file then ends with their undo. For
 //! logged namespaces it ends with their records instead, so that recovery can ask for their outcome.
 //!
-//! Only namespaces with persistence enabled are included, except that a snapshot includes all namespaces. The caller
-//! writes the files and decides how often to save.
+//! Only namespaces with persistence enabled are included. The caller writes the files and decides how often to save.
 
 use super::apply::CHUNK_BYTES;
 use super::barrier::{Barrier, BarrierState};
@@ -84,8 +82,8 @@ pub struct Saving {
     generation: u64,
     /// `true` for the save at shutdown: the data no longer changes, and the file must include every acknowledged entry.
     is_final: bool,
-    /// The flag that a namespace must have to be saved, or `None` to save all namespaces.
-    wanted: Option<u16>,
+    /// The flag that a namespace must have to be saved.
+    wanted: u16,
     position_of: PositionOf,
     /// Set if the write log continues the saved state.
     as_base: Option<BaseSave>,
@@ -236,9 +234,9 @@ impl Partition {
 }
 
 impl Replication {
-    /// Returns `true` if the namespace has the flag `bit`, or if `bit` is `None`.
-    fn is_saved(&self, namespace: NamespaceId, bit: Option<u16>) -> bool {
-        bit.is_none_or(|bit| self.kind(namespace) & bit != 0)
+    /// Returns `true` if the namespace has the flag `bit`.
+    fn is_saved(&self, namespace: NamespaceId, bit: u16) -> bool {
+        self.kind(namespace) & bit != 0
     }
 
     /// Aborts the saves in progress for `partitions`.
@@ -313,14 +311,14 @@ impl Replicator<'_> {
         let wanted = if is_periodic && !is_final { self.saved_while_running(number) } else { SAVED };
 
         let position_of = if is_final { Replica::final_position } else { applied_if_complete };
-        self.begin_save(number, is_final, Some(wanted), position_of)
+        self.begin_save(number, is_final, wanted, position_of)
     }
 
     /// Starts a save that the write log continues, for a file with the invalidation time `logical_time`.
     pub fn begin_base(&self, number: PartitionId, logical_time: u64) -> Option<Saving> {
         let settled = self.engine.invalidations().settled_clock();
         let valid_at = if logical_time < settled { settled } else { 0 };
-        let saving = self.begin_save(number, false, Some(self.saved_while_running(number)), applied_even_if_lossy)?;
+        let saving = self.begin_save(number, false, self.saved_while_running(number), applied_even_if_lossy)?;
 
         Some(Saving { as_base: Some(BaseSave { logical_time, valid_at, pending: None }), ..saving })
     }
@@ -350,18 +348,7 @@ impl Replicator<'_> {
         slots.any(|slot| self.engine.count_in_slot_of_all(slot) > 0)
     }
 
-    /// Starts saving all namespaces of a partition while this node is running.
-    pub fn begin_saving_all(&self, number: PartitionId) -> Option<Saving> {
-        self.begin_save(number, false, None, applied_if_complete)
-    }
-
-    fn begin_save(
-        &self,
-        number: PartitionId,
-        is_final: bool,
-        wanted: Option<u16>,
-        position_of: PositionOf,
-    ) -> Option<Saving> {
+    fn begin_save(&self, number: PartitionId, is_final: bool, wanted: u16, position_of: PositionOf) -> Option<Saving> {
         // A split closes the taps that were opened before it.
         let _configured = self.replication.configured.lock();
         let view = self.view();

@@ -425,6 +425,12 @@ impl Cluster {
             Call::TakeKey { sealed } => self.respond_blocking(move |cluster| cluster.take_key(&sealed)).await,
             Call::Renew => self.respond_blocking(Cluster::renew_certificate).await,
             Call::Enroll { .. } => Response::Failed(unavailable("only a node without a certificate can enroll".into())),
+            Call::ListSnapshots { dir } => {
+                self.own_snapshots(&dir).await.map_or_else(Response::Failed, |listed| Response::Snapshots { listed })
+            }
+            Call::ReadSnapshotFile(query) => {
+                self.own_snapshot_file(query).await.map_or_else(Response::Failed, Response::SnapshotFile)
+            }
             Call::ProbeDir { dir } => match self.probe_own_dir(&dir).await {
                 Ok(()) => Response::CanWrite,
                 Err(error) => Response::Failed(error),

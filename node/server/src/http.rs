@@ -48,7 +48,7 @@ use dcache_protocol::control::{
 use dcache_protocol::encoding::from_base64;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::operation::{OperationStatus, Pace, Plan, PlanRequest, StartRequest};
-use dcache_protocol::snapshot::SnapshotRequest;
+use dcache_protocol::snapshot::{FileQuery, FileRange, SnapshotRequest, SnapshotSummary};
 use dcache_protocol::{Epoch, Role};
 use error::{Failure, Json, Path, Query};
 use flate2::read::DeflateDecoder;
@@ -79,6 +79,8 @@ fn routes() -> Routes {
         .get(Role::View, "/metrics", metrics::metrics)
         .query(Role::View, "/v1/plan", plan)
         .post(Role::Operate, "/v1/operations", "operation.start", operation_start)
+        .get(Role::View, "/v1/snapshots", snapshot_list)
+        .get(Role::Admin, "/v1/snapshots/file", snapshot_file)
         .post(Role::Operate, "/v1/snapshots", "snapshot.create", snapshot_create)
         .put(Role::Operate, "/v1/operations/{id}/pace", "operation.pace", operation_pace)
         .post(Role::Operate, "/v1/operations/{id}/{verb}", "operation.steer", operation_steer)
@@ -263,6 +265,16 @@ async fn operation_start(
     }
     let result = run_to_completion(Box::pin(async move { cluster.start_operation(request).await })).await?;
     wrap("Operation", result)
+}
+
+/// Lists the complete snapshots in the destinations of the schedule and of recent snapshots, newest first.
+async fn snapshot_list(State(cluster): ClusterState) -> ApiResult<List<SnapshotSummary>> {
+    wrap("SnapshotList", List { items: cluster.snapshots().await? })
+}
+
+/// Returns a part of a snapshot's file from the node that has it on its disk.
+async fn snapshot_file(State(cluster): ClusterState, Query(query): Query<FileQuery>) -> ApiResult<FileRange> {
+    wrap("FileRange", cluster.snapshot_file(query).await?)
 }
 
 /// Starts a snapshot.

@@ -1,7 +1,6 @@
 //! `dcache import` and `dcache export` with RDB files: samples written by real servers (
 //! `tests/compat/rdb_data.py`), and invalid files.
 
-use super::snapshots::single_node;
 use dcache_harness::resp::RespClient;
 use dcache_harness::tls::{About, Authority, Pair};
 use dcache_harness::{Home, Local, Node, Process, read_all, run_with_input, send, sized, wait_until};
@@ -225,7 +224,12 @@ fn sync_streams_an_rdb_file_to_authorized_clients() {
     let connect = || RespClient::connect(&format!("127.0.0.1:{}", local.nodes[0].gateway));
     home.ok(&["import", home.file("dump.rdb", file_of(2500)).to_str().unwrap(), "--database", "0=2"]);
     let mut client = connect();
-    assert!(client.request(&["SYNC"]).contains("REPLCONF capa eof"), "the client could not detect the end of the file");
+    client.send(b"SYNC\r\n");
+    let sent = client.rest().unwrap();
+    let (length, with_length) = sent.split_at(sent.iter().position(|byte| *byte == b'\n').unwrap() + 1);
+    assert_eq!((length, &with_length[..5]), (format!("${}\r\n", with_length.len()).as_bytes(), &b"REDIS"[..]));
+
+    let mut client = connect();
     assert_eq!(client.request(&["REPLCONF", "capa", "eof", "rdb-only", "1"]), "+OK\r\n");
     client.send(b"SYNC\r\nPING\r\n");
     let sent = client.rest().unwrap();
@@ -250,7 +254,7 @@ fn sync_streams_an_rdb_file_to_authorized_clients() {
 fn keys_evicted_while_loading_are_reported() {
     let keys: u64 = sized(40, 150);
     let home = Home::new();
-    let node = single_node(&home, &[]);
+    let node = Node::start(&home, "n1", &[]);
     let mut client = RespClient::connect(&node.gateway);
     for number in 0..keys {
         assert_eq!(client.request(&["SETRANGE", &format!("key:{number}"), "99999", "x"]), ":100000\r\n");

@@ -58,7 +58,7 @@ fn tokens_survive_a_restart() {
 #[test]
 fn snapshot_restores_flags() {
     let home = Home::new();
-    let node = super::snapshots::single_node(&home, &FLAGS);
+    let node = Node::start(&home, "n1", &FLAGS);
     store_items(&node);
     let large = 9 << 20;
     assert_eq!(exchange(&node, &format!("set large 5 0 {large}|{}|", "x".repeat(large))), "STORED|");

@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 /// The encryption key of the encrypted sample.
 const KEY: &str = "command:printf %064d 0";
 
+const OWN_DISK: &str = "/proc/self/cwd";
+
 const NAMESPACES: &str = "namespaces:\n  - {name: carts, match: {prefix: \"cart:\"}, default-ttl: 1h}\n  \
                           - {name: strong, match: {prefix: \"s:\"}, consistency: strong}\n";
 
@@ -57,6 +59,12 @@ fn create_with_expired_key(home: &Home, node: &Node, client: &mut RespClient) ->
     panic!("the snapshot took longer than every TTL");
 }
 
+/// Returns the path of the first file that a snapshot's manifest lists.
+fn first_file(snapshot: &Path) -> PathBuf {
+    let manifest: Value = serde_json::from_slice(&std::fs::read(snapshot.join("manifest.json")).unwrap()).unwrap();
+    snapshot.join(manifest["files"][0]["path"].as_str().unwrap())
+}
+
 fn operation(home: &Home, node: &Node) -> Option<Value> {
     let shown = node.run(home, &["op", "list", "-o", "json"]);
     (shown.code == 0).then(|| shown.json()["items"][0].clone())
@@ -64,22 +72,12 @@ fn operation(home: &Home, node: &Node) -> Option<Value> {
 
 /// Starts a rate-limited snapshot and waits until some partitions are written.
 fn begin_slowly(home: &Home, node: &Node, to: &str) {
-    node.ok(home, &["snapshot", "create", "--to", to, "--rate", sized("16KiB/s", "1MiB/s"), "--no-wait"]);
+    node.ok(home, &["snapshot", "create", "--to", to, "--rate", sized("16KiB/s", "512KiB/s"), "--no-wait"]);
     wait_until("some partitions are written", || {
         let operation = operation(home, node)?;
         assert_eq!(operation["state"], "running", "{operation}");
         (operation["movesDone"].as_u64()? > 0).then_some(())
     });
-}
-
-/// Starts one node to take snapshots of. It is standalone only at the full size, because a standalone node has 1024
-/// partitions and a snapshot syncs a file for each.
-pub(super) fn single_node(home: &Home, flags: &[&str]) -> Node {
-    let node = Node::start(home, "n1", flags);
-    match sized(Some("replicas: 0\n"), None) {
-        Some(spec) => formed_of(home, vec![node], spec).remove(0),
-        None => node,
-    }
 }
 
 fn trio(home: &Home, start: impl Fn(&str) -> Node) -> Vec<Node> {
@@ -154,33 +152,120 @@ fn snapshot_restores_into_a_different_topology() {
     );
 }
 
-/// Simulates a separate disk per node: `/proc/self/cwd` resolves to a different directory on each.
+/// Starts three nodes that each seem to have a disk of their own, because [`OWN_DISK`] is a different directory for each.
+fn trio_with_own_disks(home: &Home) -> Vec<Node> {
+    trio(home, |name| {
+        let mut command = home.dcache();
+        command.current_dir(snapshot_dir(home, &format!("disk-{name}")));
+        Node::start_at(home, name, command, [home.host(); 4], &[])
+    })
+}
+
 #[test]
-#[cfg(feature = "volume")]
-fn snapshot_is_complete_despite_a_killed_node() {
+fn snapshot_on_own_disks_survives_the_loss_of_any_one() {
+    let home = Home::new();
+    let nodes = trio_with_own_disks(&home);
+    fill(&nodes[0].gateway, "k:", 600, &"v".repeat(4 << 10));
+    let snapshot = create(&home, &nodes[0], Path::new(OWN_DISK));
+
+    for lost in ["n1", "n2", "n3"] {
+        let own = home.path().join(format!("disk-{lost}")).join(snapshot.file_name().unwrap());
+        let away = home.path().join("lost");
+        std::fs::rename(&own, &away).unwrap();
+
+        let list = nodes[1].ok(&home, &["snapshot", "list", "-o", "json"]).json();
+        assert_eq!(
+            (&list["items"][0]["folder"], &list["items"][0]["missingFiles"]),
+            (&path(&snapshot).into(), &0.into())
+        );
+        let verified = nodes[1].ok(&home, &["snapshot", "verify", path(&snapshot)]);
+        assert!(verified.stderr.contains("its other copy is intact"), "{verified:?}");
+
+        let mut client = RespClient::connect(&nodes[0].gateway);
+        assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
+        nodes[1].ok(&home, &["snapshot", "restore", path(&snapshot)]);
+        assert_eq!(client.request(&["DBSIZE"]), ":600\r\n", "without {lost}");
+        std::fs::rename(&away, &own).unwrap();
+    }
+}
+
+#[test]
+#[cfg(feature = "slow")]
+fn snapshot_starts_again_after_a_node_is_killed() {
     const KEYS: usize = 240;
     let home = Home::for_failover();
-    let own = |name: &str| snapshot_dir(&home, &format!("disk-{name}"));
-    let nodes = trio(&home, |name| {
-        let mut command = home.dcache();
-        command.current_dir(own(name));
-        Node::start_at(&home, name, command, [home.host(); 4], &[])
-    });
-    fill(&nodes[0].gateway, "k:", KEYS, &"v".repeat(64 << 10));
-    begin_slowly(&home, &nodes[0], "/proc/self/cwd");
+    let nodes = trio_with_own_disks(&home);
+    fill(&nodes[0].gateway, "k:", KEYS, &"v".repeat(sized(4 << 10, 64 << 10)));
+    begin_slowly(&home, &nodes[0], OWN_DISK);
     send("KILL", nodes[2].process.id());
-    let done = wait_until("the others finish it", || {
-        let operation = operation(&home, &nodes[0])?;
-        operation["endedUnixMs"].is_u64().then_some(operation)
-    });
+    nodes[0].ok(&home, &["op", "throttle", "--rate", "unlimited"]);
+
+    let done =
+        wait_until("the others finish it", || operation(&home, &nodes[0]).filter(|it| it["endedUnixMs"].is_u64()));
     assert_eq!(done["state"], "done", "{done}");
-    let [first, second] = ["n1", "n2"].map(|name| listed(&home, &own(name)).remove(0));
-    let missing = home.run(&["snapshot", "restore", path(&first), "--dry-run"]);
-    assert!(missing.code == 8 && missing.stderr.contains("copy the directories of n2 here"), "{missing:?}");
-    assert!(run(home.program("cp").args(["-r", path(&second.join("n2")), path(&first)])).code == 0);
-    home.ok(&["snapshot", "verify", path(&first)]);
-    let report = nodes[0].ok(&home, &["snapshot", "restore", path(&first), "--dry-run", "-o", "json"]).json();
+
+    // Each of two nodes has all files.
+    let snapshot = listed(&home, &home.path().join("disk-n1")).remove(0);
+    let report = home.ok(&["snapshot", "restore", path(&snapshot), "--dry-run", "-o", "json"]).json();
     assert_eq!(report["imported"]["string"], KEYS, "{report}");
+}
+
+#[test]
+fn download_is_encrypted_pruned_and_restored() {
+    let home = Home::new();
+    let nodes = trio(&home, |name| Node::start(&home, name, &[]));
+    fill(&nodes[0].gateway, "cart:", 500, "known-value");
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    let library = "#!lua name=kept\nredis.register_function('kept', function() return 7 end)";
+    assert!(!client.request(&["FUNCTION", "LOAD", library]).starts_with('-'));
+    assert_eq!(client.request(&["SET", "long", &"x".repeat(3 << 20), "TAGS", "1", "t"]), "+OK\r\n");
+
+    let dir = snapshot_dir(&home, "backup");
+    let download = || {
+        let args = ["snapshot", "create", "--download", path(&dir), "--keep", "1", "--persist-key", KEY, "-o", "json"];
+        let done = nodes[0].run(&home, &args);
+        assert!(done.code == 0 || done.stderr.contains("in this second"), "{done:?}");
+        (done.code == 0).then(|| PathBuf::from(done.json()["folder"].as_str().unwrap()))
+    };
+    let first = download().unwrap();
+    let snapshot = wait_until("a later second begins", download);
+    assert_eq!((listed(&home, &dir), first.exists()), (vec![snapshot.clone()], false));
+    assert!(!std::fs::read(first_file(&snapshot)).unwrap().windows(11).any(|bytes| bytes == b"known-value"));
+
+    let one = Node::start(&home, "one", &[]);
+    one.ok(&home, &["snapshot", "restore", path(&snapshot), "--persist-key", KEY]);
+    assert!(rows(&home, &one) == rows(&home, &nodes[0]), "a key has a different value or expiry");
+    let mut client = RespClient::connect(&one.gateway);
+    assert_eq!(
+        [&["FCALL", "kept", "0"][..], &["TAG", "HAS", "long", "t"]].map(|it| client.request(it)),
+        [":7\r\n", ":1\r\n"]
+    );
+}
+
+#[test]
+fn user_reads_only_permitted_keys_of_a_snapshot() {
+    let home = Home::new();
+    let nodes = trio(&home, |name| Node::start(&home, name, &[]));
+    let mut admin = RespClient::connect(&nodes[0].gateway);
+    fill(&nodes[0].gateway, "cart:", 50, "visible");
+    fill(&nodes[0].gateway, "other:", 50, "secret");
+    let rules = ["ACL", "SETUSER", "carts", "on", ">pw", "namespace=carts", "allkeys", "+@read"];
+    assert_eq!(admin.request(&rules), "+OK\r\n");
+    assert_eq!(admin.request(&["ACL", "SETUSER", "pattern", "on", ">pw", "~cart:*", "+@read"]), "+OK\r\n");
+
+    let read_all = |user: &str, options: &[&str]| {
+        let mut client = RespClient::connect(&nodes[0].gateway);
+        assert_eq!(client.request(&["AUTH", user, "pw"]), "+OK\r\n");
+        let begun = client.request(&[&["SNAPSHOT", "BEGIN", "7"], options].concat());
+        let ids = begun.lines().filter(|line| line.len() == 16);
+        ids.map(|node| client.request(&["SNAPSHOT", "READ", "7", node, "0"])).collect::<String>()
+    };
+
+    for all in [read_all("carts", &[]), read_all("pattern", &["MATCH", "cart:*"])] {
+        assert_eq!((all.matches("visible").count(), all.matches("secret").count()), (50, 0), "{all}");
+    }
+    let refused = read_all("pattern", &[]);
+    assert!(refused.starts_with("-NOPERM") && !refused.contains("secret"), "{refused}");
 }
 
 #[test]
@@ -212,10 +297,10 @@ fn snapshot_pauses_and_cancel_removes_its_files() {
 #[test]
 fn corruption_and_missing_encryption_keys_are_reported() {
     let home = Home::new();
-    let node = single_node(&home, &["--persist-key", KEY]);
-    fill(&node.gateway, "name", 300, "known-value");
+    let node = Node::start(&home, "n1", &["--persist-key", KEY]);
+    fill(&node.gateway, "name", 300, &"known-value".repeat(300));
     let snapshot = create(&home, &node, &snapshot_dir(&home, "backup"));
-    let file = snapshot.join("n1/00007.part");
+    let file = first_file(&snapshot);
     let bytes = std::fs::read(&file).unwrap();
     assert!(!bytes.windows(5).any(|window| window == b"value" || window == b"name1"));
     let verify = |more: &[&str]| home.run(&[&["snapshot", "verify", path(&snapshot)], more].concat());
@@ -229,16 +314,29 @@ fn corruption_and_missing_encryption_keys_are_reported() {
     flipped[bytes.len() / 2] ^= 1;
     std::fs::write(&file, flipped).unwrap();
     let damaged = verify(&["--persist-key", KEY]);
-    assert!(damaged.code == 8 && damaged.stderr.contains("n1/00007.part"), "{damaged:?}");
-    let partly = node.run(&home, &["snapshot", "restore", path(&snapshot), "--persist-key", KEY]);
-    assert!(partly.code == 9 && partly.stderr.contains("n1/00007.part"), "{partly:?}");
+    assert!(damaged.code == 8 && damaged.stderr.contains(path(&file)), "{damaged:?}");
+
+    let mut client = RespClient::connect(&node.gateway);
+    assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
+    let restore = |more: &[&str]| {
+        node.run(&home, &[&["snapshot", "restore", path(&snapshot), "--persist-key", KEY], more].concat())
+    };
+    let refused = restore(&[]);
+    assert!(refused.code == 8 && refused.stderr.contains("--partial"), "{refused:?}");
+    assert_eq!(client.request(&["DBSIZE"]), ":0\r\n");
+
+    let partly = restore(&["--partial"]);
+    assert!(partly.code == 9 && partly.stderr.contains("n1/n1-"), "{partly:?}");
+    let restored: usize = client.request(&["DBSIZE"])[1..].trim().parse().unwrap();
+    assert!((100..300).contains(&restored), "{restored} keys");
+
     std::fs::remove_file(&file).unwrap();
-    let missing = node.run(&home, &["snapshot", "restore", path(&snapshot), "--persist-key", KEY]);
-    assert!(missing.code == 8 && missing.stderr.contains("n1/00007.part: the file is missing"), "{missing:?}");
+    let missing = restore(&[]);
+    assert!(missing.code == 8 && missing.stderr.contains(".part: the file is missing"), "{missing:?}");
 
     let manifest = snapshot.join("manifest.json");
     let text = std::fs::read_to_string(&manifest).unwrap();
-    std::fs::write(&manifest, text.replacen("\"format\": 1", "\"format\": 2", 1)).unwrap();
+    std::fs::write(&manifest, text.replacen("\"format\": 2", "\"format\": 3", 1)).unwrap();
     let newer = verify(&["--persist-key", KEY]);
     assert!(newer.code == 13 && newer.stderr.contains("newer release"), "{newer:?}");
     std::fs::remove_file(&manifest).unwrap();
@@ -253,7 +351,7 @@ fn corruption_and_missing_encryption_keys_are_reported() {
 #[test]
 fn schedule_creates_snapshots_and_keeps_the_newest() {
     let home = Home::new();
-    let node = single_node(&home, &[]);
+    let node = Node::start(&home, "n1", &[]);
     let dir = snapshot_dir(&home, "backup");
     let half = snapshot_dir(&home, "backup/half");
     assert!(node.ok(&home, &["snapshot", "schedule"]).stderr.contains("automatic snapshots are disabled"));
@@ -279,7 +377,7 @@ fn schedule_creates_snapshots_and_keeps_the_newest() {
 #[cfg(feature = "slow")]
 fn failing_schedule_is_reported_until_it_succeeds() {
     let home = Home::new();
-    let node = single_node(&home, &[]);
+    let node = Node::start(&home, "n1", &[]);
     let dir = home.path().join("not-mounted");
     node.ok(&home, &["snapshot", "schedule", "--every", "1h", "--keep", "1", "--to", path(&dir)]);
     let reports = |command: &[&str], text: &str| node.run(&home, command).text().contains(text);
@@ -293,8 +391,8 @@ fn failing_schedule_is_reported_until_it_succeeds() {
     wait_until("the retry succeeds", || (!reports(&["stats", "--prometheus"], never)).then_some(()));
     assert!(!reports(&["doctor"], "SNAP-01"));
     let snapshot = listed(&home, &dir).remove(0);
-    std::fs::remove_file(snapshot.join("n1/00000.part")).unwrap();
-    assert!(home.ok(&["snapshot", "list", path(&dir)]).stderr.contains("lacks 1 of its"));
+    std::fs::remove_file(first_file(&snapshot)).unwrap();
+    assert!(home.ok(&["snapshot", "list", path(&dir)]).stderr.contains("lacks 1 file"));
 }
 
 #[test]

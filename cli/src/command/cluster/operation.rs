@@ -341,7 +341,7 @@ pub async fn pause(app: &App, args: &OpName, kinds: &[OperationKind]) -> Result<
         _ if status.upgrade.is_some() => {
             "paused: no more nodes will be upgraded, and nodes may be rolled back to the previous version".into()
         }
-        _ if status.kind == OperationKind::Snapshot => "paused: nothing is written until it is resumed".into(),
+        _ if status.kind == OperationKind::Snapshot => "paused: it starts again when it is resumed".into(),
         _ if status.moving.is_empty() => "paused: no new moves will start".into(),
         _ => format!(
             "paused: the {} in progress will finish, and no new moves will start",

@@ -1,35 +1,40 @@
 //! `dcache snapshot`: creates, lists, verifies, restores and schedules snapshots.
 //!
-//! The nodes write snapshots. The CLI reads the files directly, so listing and verifying need no running node. A
-//! restore is an import of the snapshot's files (see `snapshot/restore.rs`).
+//! The nodes write snapshots, except for those that `snapshot/download.rs` streams to this machine. The CLI reads the files
+//! itself. A restore is an import of them.
 
+mod download;
+mod files;
 mod restore;
+mod verify;
 
 use super::operation::begun;
-use crate::args::snapshot::{SnapshotCreate, SnapshotList, SnapshotSchedule, SnapshotVerb, SnapshotVerify};
+use crate::args::snapshot::{SnapshotCreate, SnapshotList, SnapshotSchedule, SnapshotVerb};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::flags::Format;
-use dcache_app::output::{Column, Style, Table, WorkProgress, clean, paint};
+use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::signals::CliSignals;
 use dcache_app::{App, is_describing};
-use dcache_node::snapshot::{LoadedSnapshot, Opened, SnapshotError, list};
+use dcache_node::snapshot::{archive, list};
 use dcache_protocol::settings::{SNAPSHOT_SCHEDULE, SettingsRequest};
 use dcache_protocol::size::{format_duration_ms, format_size};
-use dcache_protocol::snapshot::{Schedule, SnapshotRequest};
+use dcache_protocol::snapshot::{Schedule, SnapshotRequest, SnapshotSummary};
 use dcache_protocol::text::counted;
 use dcache_protocol::time::rfc3339_seconds;
+use download::Download;
+use files::blocking;
 use serde::Serialize;
 use std::path::Path;
 
 const COLUMNS: &[Column] = &[
     Column::new("SNAPSHOT", "snapshot directory"),
-    Column::new("MADE", "start time"),
+    Column::new("MADE", "time of the keys"),
     Column::new("CLUSTER", "name of the source cluster"),
-    Column::new("KEYS", "approximate number of keys").number(),
+    Column::new("KEYS", "number of keys").number(),
     Column::new("BYTES", "total size of the files").number(),
-    Column::new("PARTITIONS", "number of partitions, each stored in one file").number().wide(),
-    Column::new("TOOK", "time taken to write all partitions").number().wide(),
+    Column::new("PARTITIONS", "number of partitions of the source cluster").number().wide(),
+    Column::new("TOOK", "time taken to write all keys").number().wide(),
 ];
 
 const FIELDS: &[&str] = &[
@@ -48,56 +53,11 @@ const FIELDS: &[&str] = &[
     "damaged (one error for each damaged file)",
 ];
 
-/// A snapshot in machine-readable output.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-struct SnapshotRow<'a> {
-    #[serde(rename = "folder")]
-    dir: String,
-    cluster: &'a str,
-    version: &'a str,
-    begun_unix_ms: u64,
-    ended_unix_ms: u64,
-    partitions: u16,
-    entries: u64,
-    bytes: u64,
-    namespaces: Vec<&'a str>,
-    libraries: Vec<&'a str>,
-    /// The number of partition files that the manifest lists but the directory lacks.
-    missing_files: usize,
-    /// Whether the snapshot is encrypted, or `None` if this was not checked.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    is_sealed: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    damaged: Option<Vec<String>>,
-}
-
-impl<'a> SnapshotRow<'a> {
-    fn of(snapshot: &'a Opened) -> SnapshotRow<'a> {
-        let of = &snapshot.manifest;
-        SnapshotRow {
-            dir: snapshot.dir.display().to_string(),
-            cluster: &of.name,
-            version: &of.version,
-            begun_unix_ms: of.begun_unix_ms,
-            ended_unix_ms: of.ended_unix_ms,
-            partitions: of.partitions,
-            entries: of.entries,
-            bytes: of.bytes,
-            namespaces: of.namespaces.iter().map(|spec| &*spec.name).collect(),
-            libraries: of.libraries.keys().map(String::as_str).collect(),
-            missing_files: missing_files(snapshot),
-            is_sealed: None,
-            damaged: None,
-        }
-    }
-}
-
 pub async fn run(app: &App, verb: SnapshotVerb) -> Result<Exit> {
     match verb {
         SnapshotVerb::Create(args) => create(app, &args).await,
-        SnapshotVerb::List(args) => show_all(app, &args),
-        SnapshotVerb::Verify(args) => verify(app, &args),
+        SnapshotVerb::List(args) => show_all(app, &args).await,
+        SnapshotVerb::Verify(args) => verify::verify(app, &args).await,
         SnapshotVerb::Restore(args) => restore::restore(app, &args).await,
         SnapshotVerb::Schedule(args) => schedule(app, &args).await,
     }
@@ -107,150 +67,82 @@ async fn create(app: &App, args: &SnapshotCreate) -> Result<Exit> {
     if is_describing(app) {
         return super::operation::describe(app);
     }
+
     let mut signals = CliSignals::listen()?;
-    let request = SnapshotRequest { to: args.to.clone(), rate_bytes: args.rate };
+    if let Some(dir) = &args.download {
+        let download = Download { dir: dir.clone(), keep: args.keep, key: args.persist_key.clone() };
+        return download.run(app, &mut signals).await;
+    }
+
+    let request = SnapshotRequest { to: args.to.clone().unwrap_or_default(), rate_bytes: args.rate };
     let started = app.control()?.create_snapshot(&request).await?;
     begun(app, started, &args.wait, &mut signals, None).await
 }
 
-fn show_all(app: &App, args: &SnapshotList) -> Result<Exit> {
+/// Returns the complete snapshots in a local directory or a bucket, newest first.
+async fn list_in(dir: &Path) -> Result<Vec<SnapshotSummary>> {
+    let owned = dir.to_owned();
+    let listed = blocking(move || list(&archive::open(&owned)?, &owned)).await?.map_err(|error| {
+        let exit = if error.kind() == std::io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Failed };
+        CliError::new(exit, format!("cannot read {}", dir.display())).why(error)
+    })?;
+
+    Ok(listed.into_iter().map(|listed| listed.summary).collect())
+}
+
+async fn show_all(app: &App, args: &SnapshotList) -> Result<Exit> {
     if is_describing(app) {
         app.out.describe(COLUMNS, "SnapshotList", &[&["items", "each with"], &FIELDS[..11]].concat())?;
         return Ok(Exit::Ok);
     }
 
-    let failed = |error| CliError::new(Exit::NotFound, format!("cannot read {}", args.dir.display())).why(error);
-    let all = list(&args.dir).map_err(failed)?;
+    let all = match &args.dir {
+        Some(dir) => list_in(dir).await?,
+        None => app.control()?.snapshots().await.map_err(|error| {
+            CliError::from(error).hint("to list the snapshots in the current directory: dcache snapshot list .")
+        })?,
+    };
     if app.out.is_machine() {
-        app.out.list("SnapshotList", &all.iter().map(SnapshotRow::of).collect::<Vec<_>>())?;
+        app.out.list("SnapshotList", &all)?;
         return Ok(Exit::Ok);
     }
 
     let mut table = Table::new(COLUMNS);
     for snapshot in &all {
-        let of = &snapshot.manifest;
         table.row(vec![
-            clean(&snapshot.dir.display().to_string()),
-            rfc3339_seconds(of.begun_unix_ms),
-            clean(&of.name),
-            of.entries.to_string(),
-            format_size(of.bytes),
-            of.partitions.to_string(),
-            format_duration_ms(of.ended_unix_ms.saturating_sub(of.begun_unix_ms)),
+            clean(&snapshot.folder),
+            rfc3339_seconds(snapshot.begun_unix_ms),
+            clean(&snapshot.cluster),
+            snapshot.entries.to_string(),
+            format_size(snapshot.bytes),
+            snapshot.partitions.to_string(),
+            format_duration_ms(snapshot.ended_unix_ms.saturating_sub(snapshot.begun_unix_ms)),
         ]);
     }
     app.out.table(&table)?;
 
-    for snapshot in &all {
-        if let missing @ 1.. = missing_files(snapshot) {
-            app.out.status(&format!(
-                "{} {} lacks {missing} of its {}; merge the nodes' directories first: dcache help backup",
-                paint(Style::Yellow, "▲"),
-                clean(&snapshot.dir.display().to_string()),
-                counted(snapshot.manifest.files.len(), "file")
-            ));
-        }
+    let place = if args.dir.is_some() { "here; other nodes may have them" } else { "on the running nodes" };
+    for snapshot in all.iter().filter(|snapshot| snapshot.missing_files > 0) {
+        let missing = counted(snapshot.missing_files, "file");
+        app.out.status(&format!("{} {} lacks {missing} {place}", paint(Style::Yellow, "▲"), clean(&snapshot.folder)));
+    }
+    if all.is_empty() && args.dir.is_none() {
+        app.out
+            .status("the cluster knows of no snapshot; to look in a directory or a bucket: dcache snapshot list DIR");
     }
     Ok(Exit::Ok)
 }
-
-/// Counts the files that are absent, as they are in one node's share of a snapshot on separate disks.
-fn missing_files(snapshot: &Opened) -> usize {
-    snapshot.manifest.files.iter().filter(|file| !snapshot.dir.join(&file.path).exists()).count()
-}
-
-/// Opens the snapshot in `dir` and loads the encryption keys for its files.
-fn open(dir: &Path, keys: &[dcache_node::KeySource]) -> Result<Opened> {
-    let mut snapshot = Opened::read(dir).map_err(snapshot_error)?;
-    snapshot.unlock(keys).map_err(snapshot_error)?;
-    Ok(snapshot)
-}
-
-fn snapshot_error(error: SnapshotError) -> CliError {
-    let message = error.to_string();
-    match error {
-        SnapshotError::Foreign { .. } => CliError::new(Exit::NotFound, message).hint(
-            "pass the directory of a single snapshot; to list the snapshots in a directory: dcache \
-                     snapshot list DIR",
-        ),
-        SnapshotError::Newer { .. } => {
-            CliError::new(Exit::Version, message).hint("use the dcache release that wrote the snapshot")
-        }
-        SnapshotError::Key { .. } => {
-            CliError::new(Exit::Auth, message).hint("pass the snapshot's encryption key: --persist-key file:PATH")
-        }
-        SnapshotError::Damaged { .. } => CliError::new(Exit::Unhealthy, message),
-    }
-}
-
-fn verify(app: &App, args: &SnapshotVerify) -> Result<Exit> {
-    if is_describing(app) {
-        app.out.describe(&[], "Snapshot", FIELDS)?;
-        return Ok(Exit::Ok);
-    }
-
-    let snapshot = open(&args.dir, &args.key.persist_key)?;
-    let of = &snapshot.manifest;
-
-    let mut shown = WorkProgress::start(&app.out, "files", of.files.len() as u64);
-    let mut loaded = None;
-    let mut entries = 0;
-    let mut damaged = Vec::new();
-    for file in &of.files {
-        let checked = snapshot.check(file).and_then(|()| {
-            if args.deep {
-                let loaded = loaded.get_or_insert_with(|| LoadedSnapshot::new(&snapshot, 0));
-                loaded.load(&snapshot, file, None)?;
-                entries += loaded.entries();
-                loaded.clear();
-            }
-            Ok(())
-        });
-        damaged.extend(checked.err().map(|error| error.to_string()));
-        shown.advance(1);
-    }
-    shown.finish();
-
-    if app.out.is_machine() {
-        let row = SnapshotRow::of(&snapshot);
-        let entries = if args.deep { entries } else { row.entries };
-        let is_sealed = Some(snapshot.is_sealed());
-        app.out.object("Snapshot", &SnapshotRow { entries, is_sealed, damaged: Some(damaged.clone()), ..row })?;
-    }
-
-    if let Some(first) = damaged.first() {
-        let count = damaged.len();
-        let error =
-            CliError::new(Exit::Unhealthy, format!("{count} of {} files are damaged or missing", of.files.len()));
-        let shown = damaged.iter().skip(1).take(DAMAGED_SHOWN - 1).fold(error.why(first), CliError::hint);
-        let shown = shown.hint("if each node has its own disk, merge their directories first: dcache help backup");
-        return Err(if count > DAMAGED_SHOWN {
-            shown.hint("more files are affected; use -o json to list them all")
-        } else {
-            shown
-        });
-    }
-
-    let keys = if args.deep { counted(entries, "key") } else { format!("about {}", counted(of.entries, "key")) };
-    let sealed = if snapshot.is_sealed() { ", encrypted" } else { "" };
-    app.out.status(&format!(
-        "{} snapshot is intact: {}, {}, {keys}{sealed}, taken at {}",
-        paint(Style::Green, "✔"),
-        counted(of.files.len(), "file"),
-        format_size(of.bytes),
-        rfc3339_seconds(of.begun_unix_ms)
-    ));
-    Ok(Exit::Ok)
-}
-
-/// Maximum number of damaged files to list in the error.
-const DAMAGED_SHOWN: usize = 10;
 
 async fn schedule(app: &App, args: &SnapshotSchedule) -> Result<Exit> {
     if is_describing(app) {
         app.out.describe(&[], "SnapshotSchedule", &["everyMs", "keep", "to", "all omitted if there is no schedule"])?;
         return Ok(Exit::Ok);
     }
+    if let (Some(interval), Some(keep), Some(dir)) = (args.every, args.keep, &args.download) {
+        let download = Download { dir: dir.clone(), keep: Some(keep), key: args.persist_key.clone() };
+        return download.repeat(app, interval).await;
+    }
+
     let control = app.control()?;
     let wanted = match (&args.every, args.keep, &args.to) {
         (Some(interval), Some(keep), Some(to)) => {

@@ -1,42 +1,49 @@
-//! Reads a snapshot a few files at a time, and converts its keys into the same requests as an RDB import.
+//! Converts the keys of a snapshot into the same requests as an RDB import.
 //!
 //! ```text
-//! files ─► an in-process node ─► SCAN, DUMP … ─► records ─► requests
+//! files ─► chunks ─► RDB data ─► records ─► requests
 //! ```
-//!
-//! A snapshot file also records the changes made to its partition while it was written, so a key may appear several
-//! times. Loading the file into a node yields each key's final value. A corrupt file is skipped entirely and reported.
 
 use super::requests::{ImportBatch, ImportRequests};
 use dcache_app::error::CliError;
-use dcache_node::snapshot::{LoadedSnapshot, Opened};
-use dcache_protocol::namespace::DATABASES;
-use dcache_protocol::resp::value::owned_args;
-use dcache_protocol::snapshot::SnapshotFile;
+use dcache_app::exit::Exit;
+use dcache_node::snapshot::{CheckedFile, FileItem, LoadedSnapshot, Opened};
 use dcache_rdb::RdbVersion;
-use dcache_rdb::export::{Export, ExportFilter};
+use dcache_rdb::export::Export;
 use dcache_rdb::file::{Bookmark, FileReader, Record};
-use std::path::PathBuf;
-
-/// Maximum total size of the files that are loaded at once. A larger file is loaded by itself.
-const LOADED_BYTES: u64 = 16 << 20;
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// A snapshot to import, optionally restricted to one namespace.
 #[derive(Clone, Debug)]
 pub struct SnapshotSource {
     snapshot: Opened,
+    files: Arc<[CheckedFile]>,
     only: Option<String>,
 }
 
+/// The conversion of a snapshot's chunks.
+struct Converter<'a> {
+    export: Export,
+    reader: FileReader,
+    /// The only namespace to restore, and a node that knows its keys.
+    only: Option<(&'a str, LoadedSnapshot)>,
+    requests: &'a mut ImportRequests,
+    send: &'a mut dyn FnMut(ImportBatch) -> bool,
+}
+
 impl SnapshotSource {
-    /// Creates a source for `snapshot`. If `only` is set, only the keys of that namespace are read.
-    pub fn new(snapshot: Opened, only: Option<String>) -> SnapshotSource {
-        SnapshotSource { snapshot, only }
+    /// Creates a source for the verified `files` of `snapshot`. If `only` is set, only the keys of that namespace are read.
+    pub fn new(snapshot: Opened, files: Vec<CheckedFile>, only: Option<String>) -> SnapshotSource {
+        SnapshotSource { snapshot, files: files.into(), only }
     }
 
-    /// Returns the path of the manifest, which identifies the snapshot.
-    pub fn manifest(&self) -> PathBuf {
-        self.snapshot.dir.join(dcache_protocol::snapshot::MANIFEST_FILE)
+    /// Returns a text that differs between imports of different keys.
+    pub fn identity(&self) -> String {
+        let manifest = &self.snapshot.manifest;
+        let files: Vec<_> = self.files.iter().map(|checked| (checked.file.crc32, checked.is_intact)).collect();
+
+        format!("{} {} {files:?} {:?}", manifest.cluster, manifest.begun_unix_ms, self.only)
     }
 
     /// Returns the snapshot's directory, for display.
@@ -47,11 +54,6 @@ impl SnapshotSource {
     /// Returns the total size of the snapshot's files, in bytes.
     pub fn bytes(&self) -> u64 {
         self.snapshot.manifest.bytes
-    }
-
-    /// Returns the namespace that the import is restricted to, if any.
-    pub fn only(&self) -> Option<&str> {
-        self.only.as_deref()
     }
 
     /// Reads the snapshot, skipping the first `from` bytes of files, which were already imported. Passes each batch to
@@ -69,79 +71,88 @@ impl SnapshotSource {
             }
         }
 
-        let mut loaded = LoadedSnapshot::new(&self.snapshot, LOADED_BYTES);
-        let mut at = 0;
-        let mut files = &manifest.files[..];
-        while !files.is_empty() {
-            let (group, rest) = files.split_at(count_of_group(files));
-            files = rest;
-            at += group.iter().map(|file| file.bytes).sum::<u64>();
-            if at <= from {
-                continue;
-            }
+        let export = Export::new(Some(RdbVersion::REDIS_7_4));
+        let only = self.only.as_deref().map(|name| (name, LoadedSnapshot::new(manifest, 0)));
+        let mut converter = Converter { export, reader: FileReader::new(), only, requests, send };
 
-            loaded.clear();
-            for file in group {
-                if let Err(error) = loaded.load(&self.snapshot, file, self.only()) {
-                    requests.skip(&format!("corrupt file, {error}"), file.path.as_bytes());
-                }
+        let mut start = 0;
+        for checked in &*self.files {
+            let end = start + checked.file.bytes;
+            if end > from && !(self.read_file(checked, start, from, &mut converter)? && converter.resume_at(end)) {
+                break;
             }
-            if !send_requests(&mut loaded, requests, send)? {
-                return Ok(());
-            }
-
-            // The import can resume after each group of files.
-            requests.flush_at(Bookmark { at, version: RdbVersion::REDIS_7_4, database: 0, checksum: 0 });
-            if !requests.ready.drain(..).all(&mut *send) {
-                return Ok(());
-            }
+            start = end;
         }
         Ok(())
     }
-}
 
-fn count_of_group(files: &[SnapshotFile]) -> usize {
-    let mut bytes = 0;
-    let fits = |file: &&SnapshotFile| {
-        bytes += file.bytes;
-        bytes <= LOADED_BYTES
-    };
-    files.iter().take_while(fits).count().max(1)
-}
+    /// Converts the file that begins at byte `start` of the snapshot. Returns `false` if the receiver has stopped.
+    fn read_file(
+        &self,
+        checked: &CheckedFile,
+        start: u64,
+        from: u64,
+        converter: &mut Converter<'_>,
+    ) -> Result<bool, CliError> {
+        let mut is_skipping = from > start;
+        let mut failure = None;
 
-/// Converts all loaded keys into requests. Returns `false` if `send` asked to stop.
-fn send_requests(
-    loaded: &mut LoadedSnapshot,
-    requests: &mut ImportRequests,
-    send: &mut dyn FnMut(ImportBatch) -> bool,
-) -> Result<bool, CliError> {
-    let size = [owned_args(&[b"DBSIZE"])];
-    let has_keys = |database: &u16| loaded.request(*database, &size).iter().any(|size| size.as_integer() > Some(0));
-    let databases: Vec<u16> = (0..DATABASES).filter(has_keys).collect();
-
-    let version = Some(RdbVersion::REDIS_7_4);
-    let mut export = Export::new(ExportFilter { databases, pattern: None, has_libraries: false, version });
-    let mut reader = FileReader::new();
-    let broken = |why: String| CliError::new(dcache_app::exit::Exit::Bug, why);
-
-    while let Some(batch) = export.next_batch() {
-        let replies = loaded.request(batch.database, &batch.requests);
-        export.take_replies(replies).map_err(broken)?;
-        reader.feed(&export.take_bytes());
-
-        while let Some(mut record) = reader.next_record().map_err(|damage| broken(damage.to_string()))? {
-            if let Record::Key(key) = &mut record {
-                let database = u16::try_from(key.database).unwrap_or_default();
-                requests.tags = loaded.tags_of(database, &key.name);
-                requests.flags = loaded.flags_of(database, &key.name);
-                // `DUMP` does not mark a cached integer.
-                key.is_marked = loaded.needs_mark(database, &key.name);
+        let read = self.snapshot.read_file(checked, &mut |item| match item {
+            FileItem::Chunk(_, offset) if is_skipping => {
+                is_skipping = offset.is_none_or(|offset| start + offset < from);
+                true
             }
-            requests.take_inner(record);
-            if !requests.ready.drain(..).all(&mut *send) {
+            FileItem::Lost if is_skipping => true,
+            FileItem::Lost => {
+                converter.export.skip_chunk();
+                converter.requests.skip("a damaged part of a file, with all of its keys", checked.file.path.as_bytes());
+                true
+            }
+            FileItem::Chunk(chunk, offset) => {
+                let is_wanted = converter.take(chunk).unwrap_or_else(|why| failure.replace(why).is_some());
+                is_wanted && offset.is_none_or(|offset| converter.resume_at(start + offset))
+            }
+        });
+
+        let failed =
+            |why: String| CliError::new(Exit::Unhealthy, format!("cannot restore all of {}", self.dir())).why(why);
+        failure.map_or_else(|| read.map_err(|error| failed(error.to_string())), |why| Err(failed(why)))
+    }
+}
+
+impl Converter<'_> {
+    /// Converts a chunk. Returns `false` if the receiver has stopped.
+    fn take(&mut self, chunk: &[u8]) -> Result<bool, String> {
+        // RDB data has no place for tags and memcached flags.
+        let mut metadata = VecDeque::new();
+        self.export.add_chunk(chunk, |entry| {
+            let is_wanted =
+                self.only.as_ref().is_none_or(|(name, node)| node.is_in_namespace(name, entry.database, &entry.key));
+            metadata.extend(is_wanted.then(|| (entry.tags.clone(), entry.flags)));
+            is_wanted
+        })?;
+        self.reader.feed(&self.export.file.take());
+
+        while let Some(record) = self.reader.next_record().map_err(|damage| damage.to_string())? {
+            if matches!(record, Record::Key(_)) {
+                (self.requests.tags, self.requests.flags) = metadata.pop_front().ok_or("a value is invalid")?;
+            }
+
+            self.requests.take_inner(record);
+            if !self.send_ready() {
                 return Ok(false);
             }
         }
+        Ok(true)
     }
-    Ok(true)
+
+    /// Lets an interrupted import resume at byte `at` of the snapshot. Returns `false` if the receiver has stopped.
+    fn resume_at(&mut self, at: u64) -> bool {
+        self.requests.flush_at(Bookmark { at, version: RdbVersion::REDIS_7_4, database: 0, checksum: 0 });
+        self.send_ready()
+    }
+
+    fn send_ready(&mut self) -> bool {
+        self.requests.ready.drain(..).all(&mut *self.send)
+    }
 }

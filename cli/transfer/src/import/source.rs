@@ -77,7 +77,7 @@ impl From<SnapshotSource> for ImportSource {
     fn from(snapshot: SnapshotSource) -> ImportSource {
         let name = snapshot.dir();
         let bytes = Some(snapshot.bytes());
-        let path = Some(snapshot.manifest());
+        let path = Some(name.clone().into());
         ImportSource { path, name, bytes, format: None, snapshot: Some(snapshot), parts: Vec::new(), startup: None }
     }
 }
@@ -422,11 +422,14 @@ impl ProgressFile {
     pub fn of(source: &ImportSource, what: &str) -> Result<ProgressFile> {
         let Some(path) = source.path.as_ref().filter(|_| source.can_resume()) else { return Ok(ProgressFile(None)) };
         let failed = |error: io::Error| unreadable(&source.name, &error);
-        let whole = path.canonicalize().map_err(failed)?;
-        let facts = fs::metadata(path).map_err(failed)?;
-
-        let only = source.snapshot.as_ref().and_then(SnapshotSource::only);
-        let text = format!("{} {} {:?} {only:?} {what}", whole.display(), facts.len(), facts.modified().ok());
+        let text = match &source.snapshot {
+            Some(snapshot) => format!("{} {what}", snapshot.identity()),
+            None => {
+                let whole = path.canonicalize().map_err(failed)?;
+                let facts = fs::metadata(path).map_err(failed)?;
+                format!("{} {} {:?} {what}", whole.display(), facts.len(), facts.modified().ok())
+            }
+        };
         let name = format!("{:016x}.json", checksum(0, text.as_bytes()));
         Ok(ProgressFile(Some(state_dir()?.join("imports").join(name))))
     }

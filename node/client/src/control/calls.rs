@@ -19,7 +19,7 @@ use dcache_protocol::misses::Misses;
 use dcache_protocol::namespace::{NamespaceDeclaration, PinRule, Protection, is_name};
 use dcache_protocol::operation::{OperationId, OperationStatus, Pace, Plan, PlanRequest, StartRequest};
 use dcache_protocol::settings::{Settings, SettingsRequest, SettingsRevision};
-use dcache_protocol::snapshot::SnapshotRequest;
+use dcache_protocol::snapshot::{FileQuery, FileRange, SnapshotRequest, SnapshotSummary};
 use dcache_protocol::source::{CompletedReset, Heartbeat, ResetRequest, SourceRecord};
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
 use dcache_protocol::usage::{KeySample, LargestKeys, SlowLogReason, SlowRequests, Usage};
@@ -92,6 +92,17 @@ impl Control {
     /// Starts writing a snapshot of all keys to a directory.
     pub async fn create_snapshot(&self, request: &SnapshotRequest) -> Result<OperationStatus, Error> {
         self.change(Method::POST, "/v1/snapshots", Some(request)).await
+    }
+
+    /// Lists the snapshots in the cluster's destinations, newest first.
+    pub async fn snapshots(&self) -> Result<Vec<SnapshotSummary>, Error> {
+        Ok(self.read::<List<SnapshotSummary>>("/v1/snapshots").await?.items)
+    }
+
+    /// Reads a part of a snapshot's file from a node's disk.
+    pub async fn snapshot_file(&self, query: &FileQuery) -> Result<FileRange, Error> {
+        let node = query.node.map(|node| format!("&node={node}")).unwrap_or_default();
+        self.read(&format!("/v1/snapshots/file?path={}&offset={}{node}", escaped(&query.path), query.offset)).await
     }
 
     /// Lists operations, newest first.

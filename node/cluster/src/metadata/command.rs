@@ -321,6 +321,7 @@ impl Command {
             Command::StartOperation { start } if start.kind.changes_layout() => LAYOUT_CHANGES,
             Command::StartOperation { start } if start.split_target().is_some() => PARTITION_SPLITS,
             Command::StepOperation { step: OperationStep::PrepareSplit, .. } => PARTITION_SPLITS,
+            Command::StepOperation { step: OperationStep::Snapshot(_), .. } => SAFE_DEFAULTS,
             Command::ReadyToSplit { .. } => PARTITION_SPLITS,
             Command::ChangeSource { .. } => SOURCES,
             Command::ReleaseZone { .. } => LAYOUT_CHANGES,

@@ -154,7 +154,7 @@ impl Before {
             Command::ChangeTokens { .. } => Vec::new(),
             Command::ChangeSettings { .. } => vec![settings_changed(metadata)],
             Command::StartOperation { .. } => {
-                let detail = metadata.operation().map(|operation| {
+                let detail = metadata.operations.values().next_back().map(|operation| {
                     let names: Vec<String> = operation.nodes.iter().map(&name).collect();
                     let of = if names.is_empty() { String::new() } else { format!(" of {}", names.join(", ")) };
                     let what = match (&operation.upgrade, &operation.snapshot) {
@@ -318,6 +318,7 @@ fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option
             (Severity::Info, format!("{name}: {what}"))
         }
         OperationStep::Begin(_)
+        | OperationStep::Snapshot(_)
         | OperationStep::PrepareSplit
         | OperationStep::Pace(_)
         | OperationStep::Wrote(_)

@@ -1,12 +1,13 @@
 //! Applies the commands that start, advance and end operations.
 //!
-//! Only one operation runs at a time. Each step is a command from the metadata leader or an operator.
+//! Only one operation runs at a time, and one snapshot beside it. Each step is a command from the metadata leader or an operator.
 //! [`crate::operation`] decides on the next step, and this module checks that the step is allowed.
 
 use super::{ChangeRefused, Configurations, Metadata};
 use crate::failover::{Registry, StaleProposal};
+use crate::snapshot::SnapshotStep;
 use crate::snapshot::schedule::last_success;
-use dcache_protocol::level::{LAST_SNAPSHOT, STRICT_PAUSES};
+use dcache_protocol::level::{LAST_SNAPSHOT, ONE_SERVER, STRICT_PAUSES};
 use dcache_protocol::operation::{
     Move, MoveState, Note, Operation, OperationId, OperationKind, OperationState, Pace, Totals, Upgrade,
 };
@@ -80,7 +81,9 @@ pub enum OperationStep {
     /// Records that this node has been upgraded or restarted, and that its replicas are in sync.
     #[serde(rename = "turnOver")]
     EndNodeUpgrade(NodeId),
-    /// Records that these snapshot files are complete.
+    /// Advances a snapshot.
+    Snapshot(SnapshotStep),
+    /// Records that these snapshot files are complete. Only release 0.3.0 and earlier ones propose this and the next step.
     Wrote(Vec<SnapshotFile>),
     /// Records that this node has written the snapshot's manifest.
     #[serde(rename = "told")]
@@ -105,20 +108,35 @@ pub enum OperationStep {
 }
 
 impl Metadata {
-    /// Returns the operation in progress, if any.
+    /// Returns the operation in progress, if any, unless it is a snapshot that runs beside others.
     pub fn operation(&self) -> Option<&Operation> {
-        self.operations
-            .values()
-            .next_back()
-            .map(|operation| &**operation)
-            .filter(|operation| !operation.state.is_over())
+        let last = self.operations.values().rfind(|operation| !self.runs_beside(operation.kind))?;
+        (!last.state.is_over()).then_some(last)
+    }
+
+    /// Returns the snapshot in progress, if any.
+    pub fn snapshot_operation(&self) -> Option<&Operation> {
+        let last = self.operations.values().rfind(|operation| operation.kind == OperationKind::Snapshot)?;
+        (!last.state.is_over()).then_some(last)
+    }
+
+    /// Returns whether an operation of this kind depends neither on the topology nor on other operations.
+    fn runs_beside(&self, kind: OperationKind) -> bool {
+        kind == OperationKind::Snapshot && self.level >= ONE_SERVER
+    }
+
+    /// Returns the operation that [`Metadata::operation`] returns, or has returned last.
+    fn last_operation_mut(&mut self) -> Option<&mut Arc<Operation>> {
+        let id = self.operations.values().rfind(|operation| !self.runs_beside(operation.kind))?.id;
+        self.operations.get_mut(&id)
     }
 
     pub(super) fn start(&mut self, start: &Start, at_unix_ms: u64) -> Result<(), ChangeRefused> {
-        if let Some(running) = self.operation() {
+        let runs_beside = self.runs_beside(start.kind);
+        if let Some(running) = if runs_beside { self.snapshot_operation() } else { self.operation() } {
             return Err(ChangeRefused::OperationRuns { id: running.id, kind: running.kind });
         }
-        if start.topology != self.topology {
+        if start.topology != self.topology && !runs_beside {
             return Err(ChangeRefused::Stale { planned: start.topology, now: self.topology });
         }
         let nodes = start.nodes.iter().chain(start.moves.iter().flat_map(|each| each.from.iter().chain(&each.to)));
@@ -181,9 +199,10 @@ impl Metadata {
         // Keep the last successful snapshot, so that a run of failures cannot hide when it was taken.
         let kept = last_success(self).filter(|_| self.level >= LAST_SNAPSHOT).map(|operation| operation.id);
         while self.operations.len() > OPERATIONS_MAX
-            && let Some(oldest) = self.operations.keys().copied().find(|id| Some(*id) != kept)
+            && let Some(oldest) = self.operations.values().find(|it| Some(it.id) != kept && it.state.is_over())
         {
-            self.operations.remove(&oldest);
+            let id = oldest.id;
+            self.operations.remove(&id);
         }
         Ok(())
     }
@@ -232,6 +251,12 @@ impl Metadata {
                 let is_done = matches!(step, OperationStep::EndNodeUpgrade(_));
                 record_node_upgrade(operation, *node, name, is_done, at_unix_ms)?;
                 changed += 1;
+            }
+            OperationStep::Snapshot(step) => {
+                changed += usize::from(step.apply(operation));
+                if let (SnapshotStep::Restart { why, .. }, 1) = (step, changed) {
+                    note(operation, at_unix_ms, format!("starting again: {why}"));
+                }
             }
             OperationStep::Wrote(files) => changed += wrote(operation, files),
             OperationStep::ManifestWritten(node) => {
@@ -290,21 +315,21 @@ impl Metadata {
 
     /// Records that the operation in progress is no longer waiting.
     pub(super) fn clear_hold(&mut self) {
-        if let Some(operation) = self.operations.values_mut().next_back() {
+        if let Some(operation) = self.last_operation_mut() {
             Arc::make_mut(operation).held = None;
         }
     }
 
     /// Adds a note to the operation in progress.
     pub(super) fn add_note(&mut self, at_unix_ms: u64, text: String) {
-        if let Some(operation) = self.operations.values_mut().next_back() {
+        if let Some(operation) = self.last_operation_mut() {
             note(Arc::make_mut(operation), at_unix_ms, text);
         }
     }
 
     /// Marks the moves of `partitions` as done.
     pub(super) fn note_settled(&mut self, partitions: impl Iterator<Item = PartitionId>) {
-        let Some(operation) = self.operations.values_mut().next_back() else { return };
+        let Some(operation) = self.last_operation_mut() else { return };
         for partition in partitions {
             let operation = Arc::make_mut(operation);
             if let Some(planned) = of(operation, partition, MoveState::Moving) {
@@ -315,7 +340,7 @@ impl Metadata {
 
     /// Replaces the node `gone` with `by` throughout the operation in progress.
     pub(super) fn replace_in_operation(&mut self, gone: NodeId, by: NodeId) {
-        let last = self.operations.values_mut().next_back();
+        let last = self.last_operation_mut();
         let Some(operation) = last.filter(|last| !last.state.is_over()).map(Arc::make_mut) else { return };
 
         let lists = operation.moves.iter_mut().flat_map(|each| [&mut each.from, &mut each.to]);
@@ -515,6 +540,9 @@ fn change_state(
         (OperationStep::Cancel, OperationState::Cancelling) => return Err(ChangeRefused::NoChange),
         (_, state) => return Err(ChangeRefused::OperationOver { id, state }),
     };
+
+    // Frozen keys would fill the nodes' memory during a pause.
+    crate::snapshot::drop_capture(operation);
 
     operation.state = state;
     operation.held = None;

@@ -49,7 +49,7 @@ pub fn check(metadata: &Metadata, nodes: &[NodeStatus], unix_ms: u64) -> Option<
     let since = succeeded.unwrap_or(0).max(scheduled_since(metadata));
     (unix_ms.saturating_sub(since) > 2 * schedule.every_ms + OVERDUE_MARGIN_MS).then(|| {
         let message = format!("snapshots are scheduled every {}, but {last}", format_duration_ms(schedule.every_ms));
-        finding("SNAP-02", None, message, Some("look for an operation that blocks them: dcache op list".into()))
+        finding("SNAP-02", None, message, Some("look for a snapshot that is paused or waiting: dcache op list".into()))
     })
 }
 

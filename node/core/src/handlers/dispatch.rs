@@ -2,7 +2,7 @@
 
 use super::{
     CommandContext, acl, client, cluster, config, connection, debug, docs, function, info, invalidate, latency, memory,
-    pubsub, saves, scan, scripting, server, sync, transaction,
+    pubsub, saves, scan, scripting, server, snapshot, sync, transaction,
 };
 use crate::memcached;
 use dcache_commands::Handler;
@@ -171,6 +171,11 @@ pub(super) fn resolve(handler: Handler) -> fn(&mut CommandContext<'_>) -> Result
 
         Handler::Sync => sync::sync,
         Handler::Replconf => sync::replconf,
+
+        Handler::SnapshotBegin => snapshot::begin,
+        Handler::SnapshotRead => snapshot::read,
+        Handler::SnapshotEnd => snapshot::end,
+        Handler::SnapshotHelp => snapshot::help,
 
         Handler::Multi => transaction::multi,
         Handler::Exec => transaction::exec,

@@ -1,6 +1,6 @@
 //! Handlers for `SYNC` and `REPLCONF`, limited to the subset that `redis-cli --rdb` uses.
 //!
-//! `SYNC` sends an RDB file of all keys and then closes the connection. The handler only records the request, and the
+//! `SYNC` sends an RDB file of all keys, or of this node's on the cluster port, and then closes the connection. The handler only records the request, and the
 //! connection writes the file.
 //!
 //! No replication stream follows the file, so a Redis server cannot be a replica. One that tries is rejected early,
@@ -17,9 +17,10 @@ fn is(arg: &[u8], argument: &str) -> bool {
 /// A client's `REPLCONF` options and the state of its `SYNC` request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileRequest {
-    /// Whether the client accepts a file that ends with an EOF marker. This is required because the length is not known
-    /// in advance.
-    supports_eof_marker: bool,
+    /// Whether the client accepts a file that ends with an EOF marker, instead of starting with its length.
+    pub supports_eof_marker: bool,
+    /// Whether the file has only the keys of this node's slots.
+    pub is_of_node: bool,
     /// Whether the client is a Redis server that is trying to replicate.
     is_server: bool,
     /// Whether the client has sent `SYNC` and is waiting for the file.
@@ -58,15 +59,11 @@ pub fn sync(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if context.client.file.is_server {
         return Err(no_replica());
     }
-    if context.listener_kind != ListenerKind::Gateway || context.client.client.is_none() {
-        return Err(WireError::Other(
-            "ERR SYNC is only available on the gateway port, which serves the keys of all nodes".into(),
-        ));
+    if context.client.client.is_none() {
+        return Err(WireError::Other("ERR SYNC is only available to clients".into()));
     }
-    if !context.client.file.supports_eof_marker {
-        let text = "ERR the file's length is not known in advance; send REPLCONF capa eof first";
-        return Err(WireError::Other(text.into()));
-    }
+
+    context.client.file.is_of_node = context.listener_kind == ListenerKind::Cluster;
     context.client.file.is_made = true;
     context.client.closing = true;
     Ok(())

@@ -15,7 +15,7 @@ use crate::job::{Job, JobState};
 use crate::strategy::{Profile, stamps_strong_writes, too_large_to_undo};
 use crate::transaction::{self, with_args};
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_commands::{self as command, Command, Routing};
+use dcache_commands::{self as command, Command, InternalFlags, Routing};
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::ONE_SERVER;
 use dcache_protocol::namespace::DATABASES;
@@ -87,6 +87,7 @@ impl AtomicRequest {
         let mut plan = Plan::default();
         let mut profile = Profile::default();
         let mut is_idempotent = true;
+        let mut freezes = false;
 
         let planned = with_args(&request.bytes, |args| {
             let is_transaction = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
@@ -107,6 +108,7 @@ impl AtomicRequest {
                 }
 
                 is_idempotent = is_idempotent && command.is_blind(args);
+                freezes |= command.internal_flags.has(InternalFlags::FREEZES);
                 profile.add(node, view, command, args, database, bytes.len());
                 plan.add(view, database, command, args, bytes)
             };
@@ -123,6 +125,9 @@ impl AtomicRequest {
             Err(WireError::CrossSlot) => return Err(WireError::NotServing),
             planned => planned?,
         }
+
+        // Stamps reveal only strong writes, but a snapshot is one instant for all keys.
+        self.may_read_unlocked &= !freezes;
 
         // Only a pipeline's units get a group on their owner.
         profile.spans_nodes = true;

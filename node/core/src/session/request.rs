@@ -28,6 +28,7 @@ use dcache_state::monitoring::stats::{CommandOutcome, WorkerStats};
 use dcache_state::sub_request::{Broadcast, ReplyPolicy};
 use dcache_state::view::{Owner, View};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -221,6 +222,18 @@ impl Request<'_> {
             _ if command.routing == Routing::WaitForReplicas && self.view.has_replicas() => {
                 let origin = self.origin(command, state);
                 replica_wait::wait(self.node, self.view, origin, &mut state.written, self.args, out)
+            }
+            _ if command.internal_flags.has(InternalFlags::FREEZES)
+                && let Err(error) = gateway::snapshot::check_level(self.view) =>
+            {
+                Err(error)
+            }
+            _ if command.routing == Routing::Named => {
+                let permissions = match &state.access.limits {
+                    AccessChecks::Permissions(permissions) => Some(Arc::clone(permissions)),
+                    AccessChecks::None | AccessChecks::Login => None,
+                };
+                gateway::snapshot::read(self.node, self.origin(command, state), permissions, self.args, out)
             }
             Route::Local if matches!(command.routing, Routing::Script | Routing::Proposed | Routing::Broadcast) => {
                 Ok(Some(self.job(command, state)))

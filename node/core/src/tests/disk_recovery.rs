@@ -43,7 +43,7 @@ fn loading_node() -> Arc<Node> {
 /// Returns the chunks of a file of the first partition. The requests `during` run after the keys have been read.
 fn save(before: &[String], during: &[String]) -> [Vec<u8>; 2] {
     let cluster = Cluster::new(1);
-    cluster.publish(&metadata(1));
+    cluster.publish(&crate::tests::fixture::saving(metadata(1)));
 
     let replicator = cluster.nodes[0].replicator();
     let run = |requests: &[String]| {
@@ -54,7 +54,7 @@ fn save(before: &[String], during: &[String]) -> [Vec<u8>; 2] {
     };
 
     run(before);
-    let mut saving = replicator.begin_saving_all(FIRST).expect("the node has all data");
+    let mut saving = replicator.begin_saving(FIRST, false).expect("the node has all data");
     let mut entries = Vec::new();
     assert!(matches!(replicator.save_on(&mut saving, &mut entries), SavingStep::More));
 

@@ -40,14 +40,14 @@ fn dump_has_the_keys_as_of_its_start() {
     expected.sort();
 
     let replicator = cluster.nodes[0].replicator();
-    let mut dump = Dump::default();
+    let mut dump = Dump::for_save();
     let mut file = Vec::new();
     let mut out = Vec::new();
     let mut numbers = 0..2000;
 
     while replicator.dump_on(&mut dump, &mut out) == DumpStep::More {
         file.append(&mut out);
-        for number in numbers.by_ref().take(100) {
+        for number in numbers.by_ref().take(500) {
             let change =
                 ["SET s# new", "DEL s#", "RENAME s# t#", "LMOVE l# m# LEFT LEFT", "PEXPIREAT l# 1"][number % 5];
             assert!(!client.run(&change.replace('#', &number.to_string())).starts_with('-'));
@@ -69,7 +69,7 @@ fn dump_keeps_a_database_that_is_flushed() {
     }
 
     let replicator = cluster.nodes[0].replicator();
-    let mut dump = Dump::default();
+    let mut dump = Dump::for_save();
     let mut file = Vec::new();
     let mut out = Vec::new();
 
@@ -95,9 +95,12 @@ fn dump_keeps_a_database_that_is_flushed() {
 fn flushall_interrupts_a_dump() {
     let cluster = Cluster::new(1);
     let replicator = cluster.nodes[0].replicator();
-    let mut dump = Dump::default();
+    let mut dump = Dump::for_save();
 
     assert_eq!(replicator.dump_on(&mut dump, &mut Vec::new()), DumpStep::More);
     cluster.client(0, Gateway).run("FLUSHALL");
-    assert_eq!(replicator.dump_on(&mut dump, &mut Vec::new()), DumpStep::Flushed);
+    assert_eq!(
+        replicator.dump_on(&mut dump, &mut Vec::new()),
+        DumpStep::Failed(dcache_replication::frozen::FrozenError::Flushed)
+    );
 }

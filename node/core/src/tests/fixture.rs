@@ -26,6 +26,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+/// Returns `metadata` with periodic saves of every namespace.
+pub fn saving(mut metadata: Metadata) -> Metadata {
+    for spec in metadata.namespaces.values_mut() {
+        spec.persist = Some(dcache_protocol::Persist::Every(60_000));
+    }
+    metadata
+}
+
 pub fn node(number: usize, metadata: &Metadata) -> Arc<Node> {
     Node::new(config(number), Arc::new(metadata.clone()))
 }

@@ -64,7 +64,7 @@ fn partition_of(key: &str) -> PartitionId {
 /// Returns a single node that has applied its metadata, and can therefore save.
 fn saving_cluster() -> Cluster {
     let cluster = Cluster::new(1);
-    cluster.publish(&fixture::metadata(1));
+    cluster.publish(&fixture::saving(fixture::metadata(1)));
     cluster
 }
 
@@ -78,7 +78,7 @@ fn advance(node: &Node, saving: &mut Saving, file: &mut Vec<u8>) -> SavingStep {
 fn save_ends_between_two_requests() {
     let cluster = saving_cluster();
     let node = &cluster.nodes[0];
-    let mut saving = node.replicator().begin_saving_all(partition_of("k")).expect("the node has all data");
+    let mut saving = node.replicator().begin_saving(partition_of("k"), false).expect("the node has all data");
 
     let first = hold(node, "k");
     assert_eq!(advance(node, &mut saving, &mut Vec::new()), SavingStep::Waiting);
@@ -99,7 +99,7 @@ fn long_script_postpones_only_the_save() {
     let other = (0..).map(|number| format!("other:{number}")).find(is_neighbour).expect("the sequence is infinite");
 
     let _script = hold(node, "k");
-    let mut saving = node.replicator().begin_saving_all(partition_of("k")).expect("the node has all data");
+    let mut saving = node.replicator().begin_saving(partition_of("k"), false).expect("the node has all data");
     assert_eq!(advance(node, &mut saving, &mut Vec::new()), SavingStep::Waiting);
     assert_eq!(cluster.client(0, Gateway).request(&format!("SET {other} v")), "+OK|");
 
@@ -117,7 +117,7 @@ fn long_script_postpones_only_the_save() {
 
 /// Returns a cluster in which node 0 is the primary of all partitions, and node 1 their replica.
 fn replicated_cluster() -> Cluster {
-    let mut metadata = fixture::metadata(2);
+    let mut metadata = fixture::saving(fixture::metadata(2));
     for partition in metadata.table.iter_mut() {
         *partition = Configuration { generation: 1, term: 1, version: 1, ..fixture::copied(0, 1) };
     }
@@ -161,7 +161,7 @@ fn replica_file_undoes_an_open_round() {
     }
 
     let replica = &cluster.nodes[1];
-    let mut saving = replica.replicator().begin_saving_all(partition_of("k")).expect("the replica has all data");
+    let mut saving = replica.replicator().begin_saving(partition_of("k"), false).expect("the replica has all data");
     let mut file = Vec::new();
     assert!(matches!(advance(replica, &mut saving, &mut file), SavingStep::All(_)));
 

@@ -165,7 +165,7 @@ pub(crate) fn place_requests(
                     Gather::Cursor | Gather::Any | Gather::Most | Gather::AnyOk => RequestPlace::Apart,
                 }
             }
-            Routing::Proposed | Routing::WaitForReplicas => RequestPlace::Apart,
+            Routing::Proposed | Routing::WaitForReplicas | Routing::Named => RequestPlace::Apart,
             _ if needs_consensus(command, args, view.metadata.level) => RequestPlace::Apart,
             Routing::Local
                 if command.internal_flags.has(InternalFlags::SELECT)

@@ -221,20 +221,26 @@ impl Stripe {
         self.watch.is_preserving.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Offers an entry to the journal. Returns the number of bytes that it was given.
+    /// Offers an entry to the journal.
     #[cold]
-    pub fn preserve(&self, slot: u16, hash: u64, word: Option<Word>) -> usize {
-        let journal = self.watch.journal.get().filter(|journal| journal.needs_entry(slot, hash));
-        let Some((journal, word)) = journal.zip(word) else { return 0 };
+    pub fn preserve(&self, slot: u16, hash: u64, word: Option<Word>) {
+        let Some(journal) = self.watch.journal.get() else { return };
+        let readers = journal.readers_of(slot, hash);
 
+        if let Some(word) = word.filter(|_| !readers.is_empty()) {
+            self.visit_original(slot, word, |entry| journal.preserve(entry, &readers));
+        }
+    }
+
+    /// Passes an entry with its decompressed value to `visit`, unless it is invalidated.
+    pub fn visit_original(&self, slot: u16, word: Word, visit: impl FnOnce(crate::Visit<'_>)) {
         let entry = crate::Visit::of(self, slot, word);
         if entry.is_over(0) {
-            return 0;
+            return;
         }
 
         let original = entry.decompressed(self);
-        journal.preserve(entry.with_value(original.as_deref()));
-        entry.stored_bytes() as usize
+        visit(entry.with_value(original.as_deref()));
     }
 
     /// Passes a change to the journal, if there is one. Returns whether the change may be applied.

@@ -8,6 +8,9 @@ impl Stripe {
     pub fn clear(&mut self) -> u64 {
         for (slot, ..) in self.slot_stats() {
             self.begin_change(slot);
+            if self.is_preserving() {
+                self.preserve_slot(slot);
+            }
         }
 
         let mut items = 0;
@@ -85,12 +88,32 @@ impl Stripe {
                 let layout = Layout::read(bytes);
                 let hash = self.hasher.hash(layout.database(bytes), &bytes[layout.key()]);
                 if let Some((place, word)) = self.tables.find_at(local, hash, word.segment(), word.offset()) {
+                    if self.is_preserving() {
+                        self.preserve(slot, hash, Some(word));
+                    }
                     self.remove(slot, &Found { place, word, layout });
                 }
             }
         }
 
         (dropped, next)
+    }
+
+    /// Offers every entry of a slot to the journal.
+    fn preserve_slot(&self, slot: u16) {
+        let mut order = 0;
+        while let Ok(number) = u8::try_from(order) {
+            let orders = self.tables.each_of_order(self.local(slot), number, |word| {
+                let bytes = self.bytes_at(word);
+                let layout = Layout::read(bytes);
+                self.preserve(slot, self.hasher.hash(layout.database(bytes), &bytes[layout.key()]), Some(word));
+            });
+
+            order += 1;
+            if order >= orders {
+                return;
+            }
+        }
     }
 
     fn is_selected(&self, word: Word, selector: &Selector<'_>) -> bool {

@@ -703,6 +703,7 @@ impl Connection {
     async fn send_file(&mut self) -> io::Result<()> {
         let session = &self.session;
         let worker = &self.worker;
-        rdb_sync::send(&mut self.stream, worker, || session.is_killed() || worker.is_stopping()).await
+        rdb_sync::send(&mut self.stream, worker, session.file_request(), || session.is_killed() || worker.is_stopping())
+            .await
     }
 }

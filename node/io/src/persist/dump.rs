@@ -4,6 +4,7 @@ use super::Store;
 use super::checkpoint::Occasion;
 use dcache_base::disk::WritableFile;
 use dcache_replication::dump::{Dump, DumpStep};
+use dcache_replication::frozen::FrozenError;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::FileExt;
@@ -22,7 +23,7 @@ impl Store {
         self.require_all_loaded()?;
 
         loop {
-            let mut dump = Dump::default();
+            let mut dump = Dump::for_save();
             let result = self.fill_dump(file, &mut dump, should_continue);
             let changes = dump.changes();
             self.core.replicator().end_dump(dump);
@@ -59,10 +60,8 @@ impl Store {
             match step {
                 DumpStep::More => {}
                 DumpStep::Waiting => std::thread::sleep(BARRIER_POLL_INTERVAL),
-                DumpStep::Flushed => return Ok(false),
-                DumpStep::Overflowed => {
-                    return Err(io::Error::other("the keys change faster than the disk takes them"));
-                }
+                DumpStep::Failed(FrozenError::Flushed) => return Ok(false),
+                DumpStep::Failed(_) => return Err(io::Error::other("the keys change faster than the disk takes them")),
                 DumpStep::Done { head } => {
                     writer.flush()?;
                     file.write_all_at(&head.unwrap_or_default(), 0)?;

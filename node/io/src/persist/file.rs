@@ -242,7 +242,7 @@ impl PartitionWriter {
     }
 }
 
-pub(super) fn write_framed(file: &mut impl Write, body: &[u8]) -> io::Result<()> {
+pub(crate) fn write_framed(file: &mut impl Write, body: &[u8]) -> io::Result<()> {
     let length = u32::try_from(body.len()).ok().filter(|length| *length <= FRAME_BYTES_MAX);
     let length = length.ok_or_else(|| damaged("frame is too large"))?;
     file.write_all(&length.to_le_bytes())?;
@@ -251,7 +251,7 @@ pub(super) fn write_framed(file: &mut impl Write, body: &[u8]) -> io::Result<()>
 }
 
 /// Reads the next frame into `body`. Returns `false` at the start of the footer.
-pub(super) fn read_framed(file: &mut impl Read, bytes_max: u32, body: &mut Vec<u8>) -> io::Result<bool> {
+pub(crate) fn read_framed(file: &mut impl Read, bytes_max: u32, body: &mut Vec<u8>) -> io::Result<bool> {
     let mut word = [0; 4];
     file.read_exact(&mut word)?;
     let length = u32::from_le_bytes(word);

@@ -28,10 +28,10 @@ pub struct SecretKey([u8; KEY_BYTES]);
 
 pub const KEYS_FILE: &str = "keys.json";
 
-/// The contents of `keys.json` in the data directory.
-#[derive(Debug, Serialize, Deserialize)]
+/// A data key that is encrypted with a master key: the contents of `keys.json` in the data directory.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct KeysFile {
+pub struct KeysFile {
     format: u32,
     /// Name of the master key that encrypts `data_key`.
     name: String,
@@ -50,7 +50,30 @@ fn failed(_: Unspecified) -> io::Error {
     io::Error::other("encryption failed")
 }
 
+impl KeysFile {
+    /// Encrypts the data key `key` with `master`.
+    pub fn wrap(key: &SecretKey, master: &SecretKey) -> io::Result<KeysFile> {
+        Ok(KeysFile { format: FORMAT, name: master.name(), data_key: to_hex(&master.seal(&key.0)?) })
+    }
+
+    /// Decrypts the data key with one of `masters`. The error has the names of keys, never their contents.
+    pub fn unwrap_with(&self, masters: &[SecretKey]) -> Result<SecretKey, String> {
+        let open = |master: &SecretKey| SecretKey::of(&master.open(&from_hex(&self.data_key)?)?);
+        let given = masters.iter().map(SecretKey::name).collect::<Vec<_>>().join(", ");
+
+        masters.iter().find_map(open).ok_or_else(|| match given.is_empty() {
+            true => format!("the files are encrypted with key {}", self.name),
+            false => format!("the files are encrypted with key {}, but the key provided is {given}", self.name),
+        })
+    }
+}
+
 impl SecretKey {
+    /// Generates a new key.
+    pub fn generate() -> SecretKey {
+        SecretKey(random())
+    }
+
     pub fn of(bytes: &[u8]) -> Option<SecretKey> {
         bytes.try_into().ok().map(SecretKey)
     }
@@ -122,6 +145,11 @@ pub struct SealedFrames {
 }
 
 impl SealedFrames {
+    /// Continues with the frame that has this index.
+    pub fn seek(&mut self, index: u32) {
+        self.next = index;
+    }
+
     fn nonce(&mut self, is_last: bool) -> io::Result<Nonce> {
         let mut nonce = [0; NONCE_LEN];
         nonce[NONCE_LEN - 5..NONCE_LEN - 1].copy_from_slice(&self.next.to_be_bytes());
@@ -171,26 +199,19 @@ pub fn data_key(
     };
 
     let key = match &before {
-        Some(file) => {
-            let opened = masters.iter().find_map(|master| SecretKey::of(&master.open(&from_hex(&file.data_key)?)?));
-            let names: Vec<String> = masters.iter().map(SecretKey::name).collect();
-            opened.ok_or_else(|| {
-                format!("the files are encrypted with key {}, but the key provided is {}", file.name, names.join(", "))
-            })?
-        }
-        None => SecretKey(random()),
+        Some(file) => file.unwrap_with(masters)?,
+        None => SecretKey::generate(),
     };
 
     if before.is_none_or(|file| file.name != current.name()) {
-        let data_key = to_hex(&current.seal(&key.0).map_err(failed)?);
-        let file = KeysFile { format: FORMAT, name: current.name(), data_key };
+        let file = KeysFile::wrap(&key, current).map_err(failed)?;
         let text = serde_json::to_vec_pretty(&file).map_err(|error| failed(error.into()))?;
         disk.replace(&path, "tmp", &text).map_err(failed)?;
     }
     Ok(Some(key))
 }
 
-/// Returns the data key from the copy of `keys.json` in a snapshot directory. Returns `None` if there is no such file,
+/// Returns the data key from the copy of `keys.json` in a snapshot of format 1. Returns `None` if there is no such file,
 /// which means that the snapshot is unencrypted.
 pub fn kept_key(dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretKey>, String> {
     let path = dir.join(KEYS_FILE);
@@ -201,13 +222,7 @@ pub fn kept_key(dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretKey>, 
         Err(error) => return Err(failed(error)),
     };
 
-    let open = |master: &SecretKey| SecretKey::of(&master.open(&from_hex(&file.data_key)?)?);
-    let given = masters.iter().map(SecretKey::name).collect::<Vec<_>>().join(", ");
-    let key = masters.iter().find_map(open).ok_or_else(|| match given.is_empty() {
-        true => format!("the files are encrypted with key {}", file.name),
-        false => format!("the files are encrypted with key {}, but the key provided is {given}", file.name),
-    });
-    key.map(Some)
+    file.unwrap_with(masters).map(Some)
 }
 
 #[cfg(test)]

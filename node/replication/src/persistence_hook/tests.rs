@@ -62,7 +62,7 @@ fn replica_saves_no_file_between_flush_and_commit() {
 fn concurrent_saves_of_a_partition_are_independent() {
     let node = fixture::node(0, &fixture::metadata(1));
     node.publish(Arc::new(fixture::metadata(1)), None);
-    let mut stalled = node.replicator().begin_saving_all(PARTITION).expect("the node has all data");
+    let mut stalled = node.replicator().begin_saving(PARTITION, false).expect("the node has all data");
     assert!(matches!(save(&node), SavingStep::All(_)));
     assert_eq!(node.replicator().save_on(&mut stalled, &mut Vec::new()), SavingStep::More);
 }

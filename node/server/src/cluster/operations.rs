@@ -240,10 +240,11 @@ impl Cluster {
 
     /// Commits the start of an operation and returns its status. `before` is the id of the previous operation.
     pub(crate) async fn begin(self: &Arc<Cluster>, start: Start, before: u64) -> Result<OperationStatus, ApiError> {
+        let kind = start.kind;
         let epoch = self.commit(Command::StartOperation { start }).await?;
         let metadata = self.metadata_at(epoch).await;
-        // Operations run one at a time, so the first id after `before` belongs to the one that was just started.
-        let begun = metadata.operations.values().find(|operation| operation.id.0 > before);
+        // Operations of one kind run one at a time, so the first id after `before` belongs to the one that was just started.
+        let begun = metadata.operations.values().find(|operation| operation.id.0 > before && operation.kind == kind);
         match begun {
             Some(operation) => Ok(self.status_of(&metadata, operation, false).await),
             None => Err(unavailable("the operation started, but this node has not applied the change yet".into())),

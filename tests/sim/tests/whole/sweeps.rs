@@ -335,6 +335,23 @@ fn strong_transfers_are_atomic() {
 }
 
 #[test]
+fn snapshots_are_one_instant() {
+    let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40));
+    let mut snapshots = 0;
+
+    for seed in first..first + seeds {
+        let consistency = if seed % 2 == 0 { Consistency::Strong } else { Consistency::Eventual };
+        let is_traced = std::env::var("DCACHE_SIM_TRACE").is_ok();
+        let outcome = world::run(seed, Setting { has_snapshots: true, is_traced, ..transfers(consistency) });
+
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        snapshots += outcome.successes.get("Snapshot").unwrap_or(&0);
+    }
+    eprintln!("{snapshots} snapshots");
+    assert!(snapshots >= 20 * seeds, "only {snapshots} snapshots succeeded");
+}
+
+#[test]
 fn same_seed_produces_the_same_trace() {
     if cfg!(not(tokio_unstable)) {
         panic!("RUSTFLAGS overrides the flags in .cargo/config.toml; add `--cfg tokio_unstable` to it");

@@ -8,6 +8,7 @@
 //! With a write log, the latter voids nothing; see `transfers/outages.rs`.
 
 pub mod outages;
+mod snapshots;
 
 use crate::audit::{Audit, Group, JOBS, Read, WriteOutcome};
 use crate::connection::Connection;
@@ -76,6 +77,7 @@ pub enum Reader {
     Mget,
     Transaction,
     Script,
+    Snapshot,
 }
 
 /// Runs the scenario in a namespace with the given consistency.
@@ -198,6 +200,9 @@ impl Scenario {
             if let Some(open) = &mut connection {
                 let writer = self.pick(&WRITERS);
                 let completed = match world.random(0..5) {
+                    _ if world.setting.has_snapshots && number % 2 == 1 => {
+                        self.read(open, writer.group(), Reader::Snapshot).await
+                    }
                     // Unlocked reads are cheap, and rarely meet a commit.
                     _ if number >= CLIENTS => {
                         self.read(open, self.pick(&[Group::Accounts, Group::Mirrors]), Reader::Mget).await
@@ -276,11 +281,17 @@ impl Scenario {
         let (command, range) = if group == Group::Queues { ("LRANGE", &["0", "-1"][..]) } else { ("GET", &[][..]) };
         let reader = if (group, reader) == (Group::Queues, Reader::Mget) { Reader::Transaction } else { reader };
         let requests = match reader {
-            Reader::Mget => vec![[&["MGET"], &keys[..]].concat()],
-            Reader::Transaction => transaction(keys.iter().map(|key| [&[command, key], range].concat())),
-            Reader::Script => vec![[&["EVAL", READ_SCRIPT, &count], &keys[..], &[command], range].concat()],
+            Reader::Mget => Some(vec![[&["MGET"], &keys[..]].concat()]),
+            Reader::Transaction => Some(transaction(keys.iter().map(|key| [&[command, key], range].concat()))),
+            Reader::Script => Some(vec![[&["EVAL", READ_SCRIPT, &count], &keys[..], &[command], range].concat()]),
+            Reader::Snapshot => None,
         };
-        let reply = self.send(connection, &requests).await?.pop().filter(|reply| error_in(reply).is_none())?;
+        let reply = match requests {
+            Some(requests) => {
+                self.send(connection, &requests).await?.pop().filter(|reply| error_in(reply).is_none())?
+            }
+            None => self.read_snapshot(connection, &keys).await?,
+        };
         let values = reply.as_slice().expect("a read returns an array").iter().map(numbers_in).collect();
         if self.has_guarantees() && self.is_checked(group) {
             let is_ordered = self.is_strong || reader != Reader::Mget;

@@ -84,6 +84,8 @@ pub struct Setting {
     pub transfers: Option<Consistency>,
     /// Whether that scenario has a write log, and the outages of `transfers/outages.rs`.
     pub has_write_log: bool,
+    /// Whether some clients of the transfers scenario read their keys from snapshots.
+    pub has_snapshots: bool,
     /// Whether to run only the scenario of `full_nodes.rs`.
     pub fills_nodes: bool,
     /// Whether to run only the scenario of `backfills.rs`. `fills_nodes` then gives it small nodes.

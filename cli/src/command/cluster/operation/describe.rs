@@ -153,7 +153,11 @@ pub(super) fn outcome(status: &OperationStatus) -> String {
     match status.planned_kind() {
         OperationKind::Snapshot => {
             let dir = status.snapshot.as_deref().map(clean).unwrap_or_default();
-            format!("all {} written to {dir} in {took}", counted(status.moves_total, "partition"))
+            let spread = match dir.starts_with(dcache_protocol::snapshot::S3_SCHEME) {
+                true => "",
+                false => "; unless that directory is shared, the nodes' own disks each have a part",
+            };
+            format!("all {} written to {dir} in {took}{spread}", counted(status.moves_total, "partition"))
         }
         OperationKind::Rebalance if !to.is_empty() => format!("the partition count is {to}: {moved}, in {took}"),
         OperationKind::Rebalance => format!("{moved}, in {took}"),

@@ -1,6 +1,6 @@
 //! `dcache snapshot restore`: imports the keys in a snapshot's files into the cluster.
 
-use super::open;
+use super::files::Verified;
 use crate::args::snapshot::SnapshotRestore;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
@@ -17,22 +17,24 @@ pub async fn restore(app: &App, args: &SnapshotRestore) -> Result<Exit> {
         return import::describe(app);
     }
 
-    let snapshot = open(&args.dir, &args.key.persist_key)?;
+    let verified = Verified::open(app, &args.dir, &args.key.persist_key, false).await?;
+    let snapshot = &verified.snapshot;
     let known = || snapshot.manifest.namespaces.iter().map(|spec| &*spec.name);
     if let Some(name) = args.namespace.as_deref().filter(|name| !known().any(|known| known == *name)) {
         return Err(CliError::no_such("namespace", name, known()));
     }
 
-    // Check for missing files before changing anything in the cluster.
-    snapshot.expect_files().map_err(super::snapshot_error)?;
+    if !args.partial {
+        verified.require_whole()?;
+    }
     if !args.dry_run {
         app.confirm_if_protected(&format!("Restore {}? {}", args.dir.display(), args.on_conflict.consequence()))?;
     }
 
-    make_namespaces(app, args, &snapshot).await?;
+    make_namespaces(app, args, snapshot).await?;
 
     let wanted = ImportFilter { replaces: args.on_conflict == OnConflict::Replace, ..ImportFilter::default() };
-    let source = SnapshotSource::new(snapshot, args.namespace.clone()).into();
+    let source = SnapshotSource::new(verified.snapshot, verified.files, args.namespace.clone()).into();
     import::run(app, source, wanted, (args.dry_run, args.from_start), ["restored", "would restore"]).await
 }
 

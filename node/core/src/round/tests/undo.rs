@@ -58,7 +58,9 @@ fn state(client: &mut Caller<'_>) -> Vec<Vec<u8>> {
     let mut state = vec![client.node.items().to_string().into_bytes()];
     for key in ["a", "b", "c"] {
         state.push(client.send(format!("PTTL {key}\r\nHPTTL {key} FIELDS 3 1 2 n\r\n").as_bytes()));
-        state.push(format!("{:?}", client.node.replicator().tags_of(0, key.as_bytes())).into_bytes());
+        let tags =
+            client.node.engine().lock(dcache_protocol::slot_of(key.as_bytes()).number()).tags(0, key.as_bytes(), 0);
+        state.push(format!("{:?}", Vec::from_iter(dcache_engine::Tags::of_entry(&tags).hashes())).into_bytes());
         state.push(number_of(&client.node, &client.node.view(), 0, key.as_bytes()).to_le_bytes().into());
         let (read, width) = match &client.request(&format!("TYPE {key}"))[..] {
             "+set|" => (format!("SMEMBERS {key}"), 1),

@@ -1,14 +1,18 @@
-//! Loads snapshot files into an in-process node, so that commands such as `SCAN` and `DUMP` can read their keys.
+//! An in-process node, which replays a file of snapshot format 1 or an append-only file to get each key's final value.
 
-use super::opened::{Opened, SnapshotError};
+use crate::persist::file;
+use crate::persist::seal::SecretKey;
 use crate::sys::exemption::Exemption;
 use crate::sys::os;
 use dcache_core::{Node, Session, Step};
 use dcache_protocol::PartitionId;
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, encode_request, parse_value, skip_value};
-use dcache_protocol::snapshot::SnapshotFile;
+use dcache_protocol::snapshot::Manifest;
 use dcache_rdb::file::WholeKey;
+use dcache_replication::frozen::Selection;
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 /// The in-process node's memory limit is `MEMORY_EACH` times the file size plus `MEMORY_LEAST` bytes, because entries
@@ -16,25 +20,21 @@ use std::sync::Arc;
 const MEMORY_EACH: u64 = 4;
 const MEMORY_LEAST: u64 = 1 << 30;
 
-/// An in-process node that holds some of a snapshot's files.
+/// An in-process node that holds the keys of a file.
 pub struct LoadedSnapshot {
     node: Arc<Node>,
     session: Session,
-    held: Vec<PartitionId>,
     /// Declared last, so that it ends after the node has been freed.
     _exemption: Option<Exemption>,
 }
 
 impl LoadedSnapshot {
-    /// Creates an empty node with enough memory for `bytes` of snapshot files, or for the largest file if that is
-    /// larger.
-    pub fn new(snapshot: &Opened, bytes: u64) -> LoadedSnapshot {
-        let manifest = &snapshot.manifest;
-        let most = manifest.files.iter().map(|file| file.bytes).max().unwrap_or(0).max(bytes);
-        let memory_bytes = most.saturating_mul(MEMORY_EACH) + MEMORY_LEAST;
+    /// Creates an empty node with the namespaces of `manifest`, and enough memory for `bytes` of snapshot files.
+    pub fn new(manifest: &Manifest, bytes: u64) -> LoadedSnapshot {
+        let memory_bytes = bytes.saturating_mul(MEMORY_EACH) + MEMORY_LEAST;
         let node = Node::for_files(manifest.partitions, &manifest.namespaces, &manifest.pin_rules, memory_bytes);
         let session = Session::of_node(&node, 0, Arc::new(|| {}));
-        LoadedSnapshot { node, session, held: Vec::new(), _exemption: None }
+        LoadedSnapshot { node, session, _exemption: None }
     }
 
     /// Creates an empty node that is filled by requests instead of files, with enough memory for `bytes` of them.
@@ -45,48 +45,37 @@ impl LoadedSnapshot {
 
         let node = Node::for_files(1, &[], &[], memory_bytes);
         let session = Session::of_node(&node, 0, Arc::new(|| {}));
-        LoadedSnapshot { node, session, held: Vec::new(), _exemption: Some(Exemption::begin()) }
+        LoadedSnapshot { node, session, _exemption: Some(Exemption::begin()) }
     }
 
-    /// Loads a file. If `only` is set, loads only the keys of that namespace.
-    pub fn load(&mut self, snapshot: &Opened, file: &SnapshotFile, only: Option<&str>) -> Result<(), SnapshotError> {
-        self.held.push(file.partition);
+    /// Returns whether a key belongs to the namespace `name`.
+    pub fn is_in_namespace(&self, name: &str, database: u16, key: &[u8]) -> bool {
+        let view = self.node.view();
+        view.namespace(view.namespace_of(view.database(database), key)).name == name
+    }
+
+    /// Loads a partition file.
+    pub(super) fn load(&mut self, partition: PartitionId, path: &Path, key: Option<&SecretKey>) -> io::Result<()> {
         let mut has_capacity = true;
-        snapshot.read_file(file, |logical_time, frame| {
-            self.node.engine().invalidations().raise(logical_time);
-            has_capacity &= self.node.replicator().load(file.partition, frame, only);
+        file::read(path, key, |head, frame| {
+            self.node.engine().invalidations().raise(head.logical_time);
+            has_capacity &= self.node.replicator().load(partition, frame);
         })?;
+
         match has_capacity {
             true => Ok(()),
-            false => Err(snapshot.damaged(file, "the file contains data that no node could store")),
+            false => Err(io::Error::new(io::ErrorKind::InvalidData, "the file contains data that no node could store")),
         }
     }
 
-    /// Unloads all files.
-    pub fn clear(&mut self) {
-        for number in self.held.drain(..) {
-            self.node.replicator().unload(number);
-        }
-    }
+    /// Passes the chunks of all keys to `visit`, until it returns `false`. Returns `false` in that case.
+    pub(super) fn read_chunks(&self, visit: &mut dyn FnMut(&[u8]) -> bool) -> bool {
+        let replicator = self.node.replicator();
+        let id = replicator.new_frozen_id();
+        replicator.freeze(id, &self.node.view(), 0, Selection::default()).expect("only sets of clients are limited");
 
-    /// Returns the number of loaded keys.
-    pub fn entries(&self) -> u64 {
-        self.node.items()
-    }
-
-    /// Returns the hashes of a key's tags, which no command exposes.
-    pub fn tags_of(&self, database: u16, key: &[u8]) -> Vec<u64> {
-        self.node.replicator().tags_of(database, key)
-    }
-
-    /// Returns the client flags of a memcached item, or 0 for any other key.
-    pub fn flags_of(&self, database: u16, key: &[u8]) -> u32 {
-        self.node.replicator().flags_of(database, key)
-    }
-
-    /// Returns whether a key's payload must be marked to keep its class of eviction.
-    pub fn needs_mark(&self, database: u16, key: &[u8]) -> bool {
-        self.node.replicator().needs_mark(database, key)
+        let read = |number| replicator.read_frozen(id, number).expect("nothing else uses this node");
+        (0..).map_while(read).all(|chunk| visit(&chunk))
     }
 
     /// Passes each key to `visit`, until that returns `false`.

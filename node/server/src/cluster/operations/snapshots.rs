@@ -1,24 +1,24 @@
 //! Starts cluster snapshots, on request or on a schedule.
 //!
 //! Once started, a snapshot is an operation in the metadata, where every node sees it. `dcache_cluster::snapshot`
-//! decides its steps, and `persist/snapshot.rs` in `node/io` writes the files.
+//! decides its steps, and `persist/snapshot/writer.rs` in `node/io` writes the files.
 
+pub mod files;
 pub mod schedule;
 pub mod threads;
 
 use crate::cluster::Cluster;
-use crate::cluster::operations::conflict;
-use crate::cluster::rpc::{Call, Response};
+use crate::cluster::operations::{conflict, runs};
+use crate::cluster::rpc::Call;
 use dcache_cluster::metadata::Start;
 use dcache_node_io::sys::process;
 use dcache_node_io::sys::tasks::join_all;
 use dcache_protocol::control::{ApiError, ErrorCode};
+use dcache_protocol::level::ONE_SERVER;
 use dcache_protocol::operation::{Move, MoveState, OperationKind, OperationStatus, Pace};
-use dcache_protocol::snapshot::{SnapshotRequest, check_dir};
-use dcache_protocol::time::rfc3339_seconds;
+use dcache_protocol::snapshot::{S3_SCHEME, SnapshotRequest, check_dir, dir_name};
 use dcache_protocol::{NodeRecord, NodeState, PartitionId};
 use std::sync::Arc;
-use tokio::time::{Instant, timeout_at};
 
 /// Default write rate per node, in bytes per second.
 const RATE: u64 = 64 << 20;
@@ -29,14 +29,19 @@ impl Cluster {
         let invalid = |why: String| ApiError { code: ErrorCode::Invalid, message: why, why: None, hints: Vec::new() };
         let dir = check_dir(&request.to).map_err(invalid)?.to_owned();
         let metadata = self.metadata();
-        self.expect_none(&metadata)?;
+        if metadata.level < ONE_SERVER {
+            let message = "snapshots must wait until every node is upgraded".into();
+            return Err(conflict(message, "finish the upgrade: dcache cluster upgrade"));
+        }
+        if let Some(running) = metadata.snapshot_operation() {
+            return Err(runs(running.id, running.kind));
+        }
 
         let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
         let tried = join_all(up.map(|node| self.probe_dir(node, &dir))).await;
         tried.into_iter().collect::<Result<(), ApiError>>()?;
 
-        let begins = process::unix_ms();
-        let name = rfc3339_seconds(begins).replace(':', "");
+        let name = dir_name(process::unix_ms());
         let directory = format!("{dir}/{name}");
         let is_taken = |of: &dcache_protocol::snapshot::Snapshot| of.dir == directory;
         if metadata.operations.values().any(|operation| operation.snapshot.as_ref().is_some_and(is_taken)) {
@@ -64,48 +69,24 @@ impl Cluster {
             moves: (0..metadata.partitions).map(part).collect(),
             to: Some(directory),
         };
-        self.begin_at_any_topology(start, metadata.last_operation).await
-    }
-
-    /// Starts the operation, retrying if the topology changes in the meantime. The metadata refuses an operation that
-    /// was planned for an older topology, but a snapshot does not depend on the topology.
-    async fn begin_at_any_topology(
-        self: &Arc<Cluster>,
-        start: Start,
-        before: u64,
-    ) -> Result<OperationStatus, ApiError> {
-        let mut changes = self.watch_metadata();
-        let until = Instant::now() + self.shared.failure_timeout().request();
-
-        loop {
-            let topology = changes.borrow_and_update().topology;
-            match self.begin(Start { topology, ..start.clone() }, before).await {
-                Err(refused) if refused.code == ErrorCode::Conflict => {
-                    let has_changed = changes.wait_for(|metadata| metadata.topology != topology);
-                    if Instant::now() >= until || !timeout_at(until, has_changed).await.is_ok_and(|seen| seen.is_ok()) {
-                        return Err(refused);
-                    }
-                }
-                begun => return begun,
-            }
-        }
+        self.begin(start, metadata.last_operation).await
     }
 
     async fn probe_dir(self: &Arc<Cluster>, node: &NodeRecord, dir: &str) -> Result<(), ApiError> {
         let tried = match node.id == self.shared.id {
             true => self.probe_own_dir(dir).await,
-            false => match self
-                .call(node.id, &Call::ProbeDir { dir: dir.into() }, self.shared.failure_timeout().disk_request())
-                .await
-            {
-                Ok(Response::Failed(error)) => Err(error),
-                Ok(_) => Ok(()),
-                Err(error) => Err(error.to_api()),
-            },
+            false => self.ask_about_disk(node.id, &Call::ProbeDir { dir: dir.into() }).await.map(drop),
         };
         tried.map_err(|error| {
-            let hint = "every node writes its own partitions: create the directory on each node, writable by the \
-                     user that runs dcache";
+            let hint = match dir.starts_with(S3_SCHEME) {
+                true => {
+                    "every node uploads its own keys: give each one the bucket's credentials; see dcache help backup"
+                }
+                false => {
+                    "every node writes its own keys: create the directory on each node, writable by the user that \
+                          runs dcache, or use --download"
+                }
+            };
             let exists = matches!(error.code, ErrorCode::Limit | ErrorCode::Timeout);
             let hints = if exists { Vec::new() } else { vec![hint.into()] };
             ApiError { message: format!("{}: {}", node.name, error.message), hints, ..error }

@@ -81,7 +81,8 @@ impl Cluster {
 
         let unowned = slots_where(&metadata, |node| node.is_none());
         let replicas = ReplicaHealth::of(&metadata);
-        let operation = metadata.operation().map(|operation| brief(&metadata, operation));
+        let operation =
+            metadata.operation().or(metadata.snapshot_operation()).map(|operation| brief(&metadata, operation));
         let (health, findings) = {
             let operation = operation.as_ref();
             let voters_gone = lead.voters.iter().filter(|voter| !metadata.nodes.contains_key(voter)).count();

@@ -8,6 +8,7 @@ use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_node_io::net::tls::handover::SealedKey;
 use dcache_node_io::net::tls::token::Enrollment;
+use dcache_node_io::persist::snapshot::Listed;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::clock::ClockReading;
 use dcache_protocol::compression::CompressionForecast;
@@ -16,6 +17,7 @@ use dcache_protocol::history::HistorySample;
 use dcache_protocol::log::{LogFilter, LogFilterChange, LogLine, LogQuery};
 use dcache_protocol::misses::NodeMisses;
 use dcache_protocol::namespace::{KeyMoves, NamespaceSpecs, Pinning};
+use dcache_protocol::snapshot::{FileQuery, FileRange};
 use dcache_protocol::tls::NodeCertificate;
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
 use dcache_protocol::usage::{LargestKeys, SampledKeys, SampledUsage, SlowLogReason, SlowRequests, UsageBy};
@@ -144,12 +146,22 @@ pub enum Call {
     ProbeDir {
         dir: String,
     },
+    /// Lists the complete snapshots that the receiver finds in `dir`.
+    ListSnapshots {
+        dir: String,
+    },
+    /// Reads a part of a snapshot's file on the receiver's disk.
+    ReadSnapshotFile(FileQuery),
 }
 
 /// The response to a [`Call`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Response {
+    Snapshots {
+        listed: Vec<Listed>,
+    },
+    SnapshotFile(FileRange),
     Raft {
         rpc: String,
     },

@@ -4,7 +4,7 @@ use crate::http::routes::HttpRoute;
 use dcache_commands::Renames;
 
 /// The method, the start of the path, and the equivalent command of each route that has one. `*` is any method.
-const EQUIVALENTS: [(&str, &str, &str); 15] = [
+const EQUIVALENTS: [(&str, &str, &str); 16] = [
     ("*", "/v1/user", "ACL"),
     ("*", "/v1/apply", "ACL"),
     ("*", "/v1/apply", "CONFIG"),
@@ -14,7 +14,8 @@ const EQUIVALENTS: [(&str, &str, &str); 15] = [
     ("PUT", "/v1/log-filter", "CONFIG"),
     ("*", "/v1/keys/hot", "KEYS"),
     ("*", "/v1/keys/largest", "KEYS"),
-    ("*", "/v1/snapshots", "BGSAVE"),
+    ("POST", "/v1/snapshots", "BGSAVE"),
+    ("*", "/v1/snapshots/file", "SYNC"),
     ("*", "/v1/invalidate", "INVALIDATE"),
     ("*", "/v1/invalidate", "DEL"),
     ("*", "/v1/slowlog", "SLOWLOG"),

@@ -238,6 +238,6 @@ impl Driver {
         let primary = self.world.metadata().of_slot(view.slot_in(0, name)).primary?;
         let process = self.world.process(self.world.index_of(primary.node)?)?;
 
-        Some(process.with(|core| core.replicator().flags_of(0, name)))
+        Some(process.with(|core| super::reference::flags_of(core, name)))
     }
 }

@@ -390,8 +390,10 @@ impl Oracle {
                 }
             }
 
-            // A request has one instant. memcached looks up each key separately.
-            if unit.form != Form::Memcached {
+            // A request has one instant. memcached looks up each key separately, and `SCAN` promises nothing about a key
+            // that goes away during the iteration.
+            let is_bare_scan = unit.form == Form::Command && unit.commands[0][0] == "SCAN";
+            if unit.form != Form::Memcached && !is_bare_scan {
                 variants.retain(|variant| !variant.splits_a_deadline(state, &unit.keys, context.permits));
             }
 

@@ -208,7 +208,7 @@ impl Reference {
             MARKER_TTL_MS.. => before[(ttl_ms - MARKER_TTL_MS) as usize].as_ref().and_then(|entry| entry.expiry),
             ttl_ms => Some(Expiry::new(span, Duration::from_millis(ttl_ms as u64)).set_by(unit)),
         };
-        let flags = self.core.replicator().flags_of(0, name.as_bytes());
+        let flags = flags_of(&self.core, name.as_bytes());
         Some(Entry::new(payload.clone(), self.take_contents(&name), flags, expiry))
     }
 
@@ -322,6 +322,15 @@ fn field(info: &Value, name: &str) -> Value {
 
     let mut rest = fields.into_iter().skip_while(|field| field.as_bytes() != Some(name.as_bytes()));
     rest.nth(1).expect("the reply has the field").clone()
+}
+
+/// Returns the client flags of a memcached item in database 0, or 0 for any other key.
+pub fn flags_of(core: &dcache_core::Node, key: &[u8]) -> u32 {
+    let view = core.view();
+    let database = view.database(0);
+    let tags = core.engine().lock(view.slot_in(database, key).number()).tags(database, key, core.unix_ms());
+
+    dcache_engine::Tags::of_entry(&tags).item().unwrap_or_default().flags
 }
 
 #[cfg(test)]

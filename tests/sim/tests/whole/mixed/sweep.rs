@@ -212,6 +212,8 @@ fn regression_seeds_pass() {
         (2024090, "a small write is refused, because other stripes keep the heap pages that they charged ahead"),
         (2030678, "a write that a namespace's maximum refuses evicts the keys of another namespace"),
         (2035726, "a transaction runs before a local waiter, because it has queued for the waiter's other key"),
+        (2051623, "a renamed collection evicts keys for its entry, and then does not fit"),
+        (2054179, "a medium edit of a large hash evicts keys for its entry, and then does not fit"),
         (2038007, "an addition that makes a sorted set large evicts keys, and then does not fit"),
         (2042199, "a write stops evicting half-way, because it has found more protected entries"),
         (2042989, "MSET evicts keys for its first value, and its second does not fit"),

@@ -4,11 +4,17 @@
 //! writes and one that probes, so a hung directory delays only the snapshots in it. The threads are never joined, and
 //! are not taken from a runtime's blocking pool, which the runtime would wait for at shutdown.
 
+use super::files::NodeFiles;
 use crate::cluster::{Cluster, internal};
-use dcache_cluster::metadata::{Command, OperationStep};
+use dcache_cluster::metadata::{Command, Metadata, OperationStep};
+use dcache_node_io::persist::snapshot::SnapshotHost;
+use dcache_node_io::persist::snapshot::archive::Source;
 use dcache_node_io::sys::threads;
+use dcache_protocol::NodeId;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::operation::OperationId;
+use dcache_protocol::resp::parse::Limits;
+use dcache_protocol::resp::value::{Value, parse_value};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +25,7 @@ use tokio::sync::oneshot;
 const THREADS_MAX: usize = 16;
 
 /// Poll interval while work waits for a directory's previous thread to end.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The directories that currently have a thread.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +49,7 @@ impl DirectoryThreads {
     }
 
     /// Runs `work` on a thread for `dir` and returns its result, or an error after `timeout`.
-    async fn run<T: Send + 'static>(
+    pub(super) async fn run<T: Send + 'static>(
         &self,
         dir: &str,
         timeout: Duration,
@@ -74,9 +80,12 @@ impl Cluster {
     pub(crate) async fn probe_own_dir(&self, dir: &str) -> Result<(), ApiError> {
         let shared = self.shared.clone();
         let path = dir.to_owned();
-        // Respond before the calling node times out, so that it learns the cause.
-        let timeout = self.shared.failure_timeout().disk_request() * 3 / 4;
-        self.snapshot_probes.run(dir, timeout, move || shared.store.probe_dir(&path, shared.id)).await?
+        self.snapshot_probes.run(dir, self.directory_timeout(), move || shared.store.probe_dir(&path)).await?
+    }
+
+    /// Returns the time that a directory has to respond. The calling node waits longer, so that it learns the cause.
+    pub(super) fn directory_timeout(&self) -> Duration {
+        self.shared.failure_timeout().disk_request() * 3 / 4
     }
 }
 
@@ -103,7 +112,9 @@ pub async fn run_writers(cluster: Arc<Cluster>) {
             let parent = snapshot.dir.rsplit_once('/').map_or("", |(parent, _)| parent);
             let cluster = cluster.clone();
             let id = operation.id;
-            if writers.try_spawn(parent, move || write(&cluster, id)) {
+            if writers.try_spawn(parent, move || {
+                cluster.shared.store.run_snapshot(id, &Host { cluster: &cluster, operation: id })
+            }) {
                 started.insert(id);
             } else {
                 is_waiting = true;
@@ -119,13 +130,44 @@ pub async fn run_writers(cluster: Arc<Cluster>) {
     }
 }
 
-fn write(cluster: &Cluster, operation: OperationId) {
-    let report = |step: OperationStep| {
-        if let Err(error) = cluster.runtime.block_on(cluster.propose(Command::StepOperation { operation, step })) {
-            tracing::debug!("cannot report snapshot progress yet: {}", error.message);
+/// The cluster, as the thread of one snapshot sees it.
+struct Host<'a> {
+    cluster: &'a Arc<Cluster>,
+    operation: OperationId,
+}
+
+impl SnapshotHost for Host<'_> {
+    fn metadata(&self) -> Arc<Metadata> {
+        self.cluster.metadata()
+    }
+
+    fn report(&self, step: OperationStep) -> bool {
+        let command = Command::StepOperation { operation: self.operation, step };
+
+        self.cluster.runtime.block_on(async {
+            let epoch = self.cluster.commit(command).await;
+            let epoch =
+                epoch.inspect_err(|error| tracing::debug!("cannot report snapshot progress: {}", error.message));
+            match epoch {
+                Ok(epoch) => self.cluster.metadata_at(epoch).await.epoch >= epoch,
+                Err(_) => false,
+            }
+        })
+    }
+
+    fn request(&self, args: &[Vec<u8>]) -> Value {
+        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+        let reply = self.cluster.runtime.block_on(self.cluster.shared.requests.request("0", &args));
+
+        match parse_value(&reply.unwrap_or_default(), &Limits::default()) {
+            Ok(Some((value, _))) => value,
+            _ => Value::Error("ERR the node is busy or stopping".into()),
         }
-    };
-    cluster.shared.store.run_snapshot(operation, &|| cluster.metadata(), &report);
+    }
+
+    fn files_of(&self, node: NodeId) -> Box<dyn Source> {
+        Box::new(NodeFiles { cluster: self.cluster.clone(), node })
+    }
 }
 
 #[cfg(test)]
