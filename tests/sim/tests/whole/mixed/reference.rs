@@ -328,7 +328,7 @@ fn field(info: &Value, name: &str) -> Value {
 pub fn flags_of(core: &dcache_core::Node, key: &[u8]) -> u32 {
     let view = core.view();
     let database = view.database(0);
-    let tags = core.engine().lock(view.slot_in(database, key).number()).tags(database, key, core.unix_ms());
+    let tags = core.engine().lock(view.slot_in(database, key).number()).tags(database, key, 0);
 
     dcache_engine::Tags::of_entry(&tags).item().unwrap_or_default().flags
 }
