@@ -478,7 +478,7 @@ impl Claim {
 
     /// Asks for more locks. Before their keys are used, call [`Locks::await_announced`].
     pub fn acquire(&mut self, wanted: &[Lock], on_conflict: OnConflict) -> Grant {
-        let merged = (wanted.len() > 2 * KEYS_PER_SLOT).then(|| merged(wanted));
+        let merged = may_crowd_a_slot(wanted).then(|| merged(wanted));
 
         self.handle.table.change(|table| {
             if let Some(thin) = self.thin.take() {
@@ -558,6 +558,20 @@ impl Drop for Claim {
     fn drop(&mut self) {
         self.release();
     }
+}
+
+/// Returns `false` if `wanted` has few locks in each slot. This is much cheaper than the sort in [`merged`].
+fn may_crowd_a_slot(wanted: &[Lock]) -> bool {
+    if wanted.len() <= 2 * KEYS_PER_SLOT {
+        return false;
+    }
+
+    let mut counts = [0u8; 256];
+    wanted.iter().any(|lock| {
+        let count = &mut counts[usize::from(lock.slot as u8)];
+        *count += 1;
+        usize::from(*count) > KEYS_PER_SLOT
+    })
 }
 
 /// Removes duplicates, and replaces many locks in one slot by a lock on the slot.
