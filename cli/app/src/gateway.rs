@@ -56,13 +56,9 @@ impl GatewayClient {
         Box::pin(self.find_gateways())
     }
 
-    /// Returns the name of each partition's primary.
-    pub fn primaries(&self) -> ControlRequest<'_, Result<Vec<Option<String>>>> {
-        Box::pin(async {
-            let table = self.control()?.partitions().await?;
-            let name = |index: &Option<u16>| index.and_then(|index| table.nodes.get(usize::from(index)).cloned());
-            Ok(table.primary.iter().map(name).collect())
-        })
+    /// Returns the number of partitions.
+    pub fn partitions(&self) -> ControlRequest<'_, Result<u16>> {
+        Box::pin(async { Ok(self.control()?.partitions().await?.primary.len() as u16) })
     }
 
     /// Returns the identity of the node that responds to the control API.

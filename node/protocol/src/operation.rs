@@ -563,6 +563,12 @@ pub struct OperationStatus {
 }
 
 impl OperationStatus {
+    /// Returns the operation in progress among `all`. A snapshot is returned only if no other operation runs beside it.
+    pub fn in_progress<'a>(all: impl IntoIterator<Item = &'a OperationStatus>) -> Option<&'a OperationStatus> {
+        let running = all.into_iter().filter(|status| !status.state.is_over());
+        running.min_by_key(|status| status.kind == OperationKind::Snapshot)
+    }
+
     /// Returns the kind of the operation's plan.
     pub fn planned_kind(&self) -> OperationKind {
         self.purpose.unwrap_or(self.kind)

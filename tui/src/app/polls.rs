@@ -30,9 +30,9 @@ pub struct OperationPoll {
 }
 
 impl OperationPoll {
-    /// Returns the operation in progress. The cluster runs at most one at a time.
+    /// Returns the operation in progress.
     pub fn in_progress(&self) -> Option<&OperationStatus> {
-        self.all.iter().find(|operation| !operation.state.is_over())
+        OperationStatus::in_progress(&self.all)
     }
 }
 

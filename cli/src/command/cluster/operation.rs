@@ -99,9 +99,10 @@ pub fn describe(app: &App) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// Returns the operation in progress, if any.
+/// Returns the operation in progress, if any. A snapshot does not count, because others can start beside it.
 pub async fn in_progress(control: &Control) -> Result<Option<OperationStatus>> {
-    Ok(control.operations().await?.into_iter().find(|status| !status.state.is_over()))
+    let mut all = control.operations().await?.into_iter();
+    Ok(all.find(|status| !status.state.is_over() && status.kind != OperationKind::Snapshot))
 }
 
 /// Returns the error for an attempt to start an operation while `status` is in progress.
@@ -124,7 +125,7 @@ async fn find(control: &Control, name: &OpName, kinds: &[OperationKind]) -> Resu
                 .find(|status| Some(status.id) == wanted)
                 .ok_or_else(|| CliError::no_such("operation", text, ids.iter().map(String::as_str)))?
         }
-        None => all.into_iter().find(|status| !status.state.is_over()).ok_or_else(|| {
+        None => OperationStatus::in_progress(&all).cloned().ok_or_else(|| {
             CliError::new(Exit::NotFound, "no operation is in progress").hint("list recent operations: dcache op list")
         })?,
     };

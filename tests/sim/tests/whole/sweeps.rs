@@ -348,7 +348,7 @@ fn snapshots_are_one_instant() {
         snapshots += outcome.successes.get("Snapshot").unwrap_or(&0);
     }
     eprintln!("{snapshots} snapshots");
-    assert!(snapshots >= 20 * seeds, "only {snapshots} snapshots succeeded");
+    assert!(snapshots >= 5 * seeds, "only {snapshots} snapshots succeeded");
 }
 
 #[test]

@@ -203,7 +203,7 @@ async fn describe(gateway: &mut GatewayClient) -> Result<Manifest> {
         name: node.cluster_name,
         version: VERSION.into(),
         level: LEVEL,
-        partitions: gateway.primaries().await?.len() as u16,
+        partitions: gateway.partitions().await?,
         begun_unix_ms: 0,
         ended_unix_ms: 0,
         entries: 0,

@@ -87,6 +87,15 @@ pub(super) struct Window<'a> {
     bytes: Vec<u8>,
 }
 
+/// A frame that has passed its checks.
+struct IntactFrame {
+    index: u32,
+    is_last: bool,
+    /// The frame's size in the file, in bytes.
+    length: u64,
+    chunk: Vec<u8>,
+}
+
 impl PartKey {
     /// Generates a key that `master` can decrypt.
     pub fn generate(master: &KeySource) -> Result<PartKey, String> {
@@ -211,11 +220,11 @@ impl<'a> PartReader<'a> {
 
         while self.offset < self.window.size {
             match self.frame_at_offset()? {
-                Some((index, ..)) if index > expected => {
+                Some(IntactFrame { index, .. }) if index > expected => {
                     self.next_index = Some(index);
                     return Ok(Some(Frame::Lost));
                 }
-                Some((index, is_last, length, chunk)) if index == expected => {
+                Some(IntactFrame { index, is_last, length, chunk }) if index == expected => {
                     self.offset += length;
                     self.next_index = (!is_last).then_some(index + 1);
                     return Ok((!is_last).then_some(Frame::Chunk(chunk)));
@@ -228,8 +237,8 @@ impl<'a> PartReader<'a> {
         Ok(Some(Frame::Lost))
     }
 
-    /// Returns the index, the flag, the length and the chunk of the frame at the offset, if an intact one starts there.
-    fn frame_at_offset(&mut self) -> io::Result<Option<(u32, bool, u64, Vec<u8>)>> {
+    /// Returns the frame at the offset, if an intact one starts there.
+    fn frame_at_offset(&mut self) -> io::Result<Option<IntactFrame>> {
         let Ok(head) = <[u8; FRAME_HEAD_BYTES]>::try_from(self.window.get(self.offset, FRAME_HEAD_BYTES)?) else {
             return Ok(None);
         };
@@ -253,7 +262,7 @@ impl<'a> PartReader<'a> {
             let Ok(opened) = seals.open(&mut chunk, is_last).map(<[u8]>::len) else { return Ok(None) };
             chunk.truncate(opened);
         }
-        Ok(Some((index, is_last, (FRAME_HEAD_BYTES + length) as u64, chunk)))
+        Ok(Some(IntactFrame { index, is_last, length: (FRAME_HEAD_BYTES + length) as u64, chunk }))
     }
 }
 
@@ -339,7 +348,7 @@ mod tests {
         let path = dir.path().join("file");
         let (master, data_key) = (SecretKey::generate(), SecretKey::generate());
         let key = PartKey { wrapped: KeysFile::wrap(&data_key, &master).expect("wrapped"), data_key };
-        let chunks = [b'a', b'b', b'c'].map(|name| Some(chunk(name)));
+        let chunks = b"abc".map(|name| Some(chunk(name)));
 
         for key in [None, Some(&key)] {
             let mut writer =

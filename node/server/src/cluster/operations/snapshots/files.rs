@@ -26,8 +26,12 @@ impl Cluster {
     /// (`GET /v1/snapshots`).
     pub async fn snapshots(self: &Arc<Cluster>) -> Result<Vec<SnapshotSummary>, ApiError> {
         let metadata = self.metadata();
-        let done = metadata.operations.values().filter(|operation| operation.state == OperationState::Done);
-        let recent = done.filter_map(|operation| Some(operation.snapshot.as_ref()?.dir.rsplit_once('/')?.0.to_owned()));
+
+        // This node may not have learned yet that the latest snapshot is done.
+        let is_of_use = |state: OperationState| state == OperationState::Done || !state.is_over();
+        let operations = metadata.operations.values().filter(|operation| is_of_use(operation.state));
+        let recent =
+            operations.filter_map(|operation| Some(operation.snapshot.as_ref()?.dir.rsplit_once('/')?.0.to_owned()));
         let dirs: BTreeSet<String> = recent.chain(metadata.snapshot_schedule().map(|schedule| schedule.to)).collect();
 
         let mut found: BTreeMap<String, Listed> = BTreeMap::new();
