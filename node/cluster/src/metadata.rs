@@ -17,6 +17,7 @@ mod formation;
 mod invalidation_clock;
 pub mod join_tokens;
 pub mod libraries;
+mod log_history;
 mod lost_partitions;
 mod namespaces;
 mod nodes;
@@ -35,6 +36,7 @@ pub use command::Command;
 pub use declared::{ChangeSet, Owners};
 pub use error::ChangeRefused;
 pub use invalidation_clock::InvalidationClock;
+pub use log_history::{LogHistory, LoggedKeys};
 pub use lost_partitions::LostPartitions;
 pub use operations::{OPERATIONS_MAX, OperationStep, Start};
 pub use pin_fence::PinFence;
@@ -146,6 +148,9 @@ pub struct Metadata {
     /// The databases that the cache follows.
     #[serde(default, skip_serializing_if = "Sources::is_empty")]
     pub sources: Sources,
+    /// The latest changes of which keys have a write log.
+    #[serde(default, skip_serializing_if = "LogHistory::is_empty")]
+    pub log_history: LogHistory,
 }
 
 impl Metadata {
@@ -185,6 +190,7 @@ impl Metadata {
             pending_split: None,
             splits: SplitHistory::default(),
             sources: Sources::new(),
+            log_history: LogHistory::default(),
         }
     }
 
@@ -220,6 +226,7 @@ impl Metadata {
             pending_split: None,
             splits: SplitHistory::default(),
             sources: Sources::new(),
+            log_history: LogHistory::default(),
         }
     }
 

@@ -202,6 +202,9 @@ impl Store {
 
         // New records must follow every file.
         core.replication().write_log.resume_at(dir.files().values().map(FileSummary::log_offset).max().unwrap_or(0));
+        if let Some(manifest) = dir.manifest().filter(|manifest| manifest.is_live) {
+            core.replication().write_log.note_checkpoint(manifest.epoch);
+        }
 
         let store = Arc::new(Store {
             core,
@@ -403,6 +406,7 @@ impl Store {
             locked: self.unreadable(),
             log_bytes: self.write_log().is_on().then(|| self.log_bytes()),
             log_synced_ms: self.since_log_sync().map(|age| age.as_millis() as u64),
+            log_pending: self.write_log().is_on() && !self.is_log_complete(),
             log_failure: self.write_log().failure(),
         }
     }

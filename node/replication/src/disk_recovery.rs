@@ -29,7 +29,7 @@ use dcache_cluster::failover::{Configuration, DiskRecovery, Member};
 use dcache_engine::{NamespaceId, Tags};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::namespace::{DATABASES, PINNED};
-use dcache_protocol::{Consistency, PartitionId};
+use dcache_protocol::{Consistency, Epoch, PartitionId};
 use dcache_state::view::View;
 use parking_lot::MutexGuard;
 use std::sync::atomic::Ordering::{Acquire, Release};
@@ -83,11 +83,11 @@ pub struct SavedAs<'a> {
     pub logical_time: u64,
     /// Whether the effects include every acknowledged write.
     pub is_complete: bool,
-    /// Whether they do so in the logged namespaces, together with the write log.
-    pub has_complete_log: bool,
+    /// The epoch of the write log's checkpoint, if the log completes the effects in the logged namespaces.
+    pub complete_log: Option<Epoch>,
     /// Whether a release saved the effects that returned eventual namespaces with `stop` to their last shutdown.
     pub is_of_earlier_release: bool,
-    /// The namespaces that were not logged yet when the effects were saved.
+    /// The namespaces that were not logged yet when the effects were saved, which a log history may not show.
     pub unlogged: &'a [String],
     /// A function that returns whether a later effect may extend the TTL or change the tags of the key with a hash.
     pub is_renewed: &'a dyn Fn(u64) -> bool,
@@ -154,7 +154,7 @@ impl<'a> Loader<'a> {
             return Omissions::None;
         }
 
-        let is_complete = self.is_complete(namespace);
+        let is_complete = self.is_complete(namespace, database, key);
         if !is_complete && let Some(omissions) = self.omissions_if_incomplete(namespace) {
             lost_keys.add(LossCause::Abandoned, u64::from(effect.ends_value()));
             if view.metadata.is_formed() {
@@ -184,7 +184,8 @@ impl<'a> Loader<'a> {
         if let Some((database, _, key)) = undo.and_then(|(_, effect)| effect.place()) {
             let namespace = view.namespace_of(database, key);
             let kind = self.replicator.replication.kind(namespace);
-            let is_omitted = !self.is_complete(namespace) && self.omissions_if_incomplete(namespace).is_some();
+            let is_omitted =
+                !self.is_complete(namespace, database, key) && self.omissions_if_incomplete(namespace).is_some();
             if kind & SAVED == 0 || is_omitted {
                 return;
             }
@@ -208,12 +209,17 @@ impl<'a> Loader<'a> {
         (kind & SYNCED != 0 && !is_trusted).then_some(Omissions::Unverified)
     }
 
-    /// Returns whether the saved effects include every acknowledged write of a namespace.
-    fn is_complete(&self, namespace: NamespaceId) -> bool {
-        let SavedAs { is_complete, has_complete_log, unlogged, .. } = self.saved_as;
-        let was_logged = || !unlogged.contains(&self.applier.view.namespace(namespace).name);
+    /// Returns whether the saved effects include every acknowledged write of a key in `namespace`.
+    fn is_complete(&self, namespace: NamespaceId, database: u16, key: &[u8]) -> bool {
+        let SavedAs { is_complete, complete_log, unlogged, .. } = self.saved_as;
+        let view = self.applier.view;
+        let is_logged_since = |checkpoint| {
+            self.replicator.replication.is_logged(namespace)
+                && !unlogged.contains(&view.namespace(namespace).name)
+                && view.metadata.log_history.has_no_gap(checkpoint, database & !PINNED, key)
+        };
 
-        is_complete || (has_complete_log && self.replicator.replication.is_logged(namespace) && was_logged())
+        is_complete || complete_log.is_some_and(is_logged_since)
     }
 }
 

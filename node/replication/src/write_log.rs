@@ -37,7 +37,7 @@ use super::{LOGGED, NOTHING, Partition, Replication, Replicator, SAVED_WHILE_RUN
 use dcache_cluster::metadata::Metadata;
 use dcache_engine::{Cause, NamespaceId, Tags};
 use dcache_protocol::Epoch;
-use dcache_protocol::namespace::Match;
+use dcache_protocol::namespace::PINNED;
 use dcache_state::clients::Wake;
 use dcache_state::view::View;
 use member::Streams;
@@ -71,7 +71,7 @@ pub struct WriteLog {
     is_on: AtomicBool,
     /// Whether any logged namespace is strong.
     has_strong: AtomicBool,
-    /// The epoch at which the logged keys last changed while the log was on.
+    /// The epoch at which the logged keys last changed.
     changed_epoch: AtomicU64,
     /// The epoch at which the last complete checkpoint began.
     covered_epoch: AtomicU64,
@@ -162,7 +162,7 @@ impl WriteLog {
 
     /// Returns whether keys have become logged since the last checkpoint. All partitions then need a new file.
     pub fn has_uncovered_keys(&self) -> bool {
-        self.changed_epoch.load(Acquire) > self.covered_epoch.load(Acquire)
+        self.is_on() && self.changed_epoch.load(Acquire) > self.covered_epoch.load(Acquire)
     }
 
     /// Reports that a checkpoint is complete, which began when the node's view had this `epoch`.
@@ -345,13 +345,15 @@ impl Replicator<'_> {
             .store(logged().any(|(_, spec)| spec.eviction != dcache_protocol::Eviction::None), Relaxed);
 
         let is_on = logged().next().is_some();
+        let changed_epoch = metadata.log_history.latest();
         if is_on == log.is_on() {
-            // The files cannot show this, because the next change may restore the settings that they were written with.
-            if is_on && logged_keys(&self.view().metadata).ne(logged_keys(metadata)) {
-                log.changed_epoch.store(view.epoch().0, Release);
-            }
+            // The history has no changes from before the end of an upgrade.
+            let has_changed = is_on && self.view().metadata.logged_keys() != metadata.logged_keys();
+            log.changed_epoch.fetch_max(if has_changed { view.epoch().0 } else { changed_epoch.0 }, Release);
             return;
         }
+
+        log.changed_epoch.store(changed_epoch.0, Release);
 
         if !metadata.is_formed() {
             return self.switch_write_log(is_on, is_serving);
@@ -381,7 +383,6 @@ impl Replicator<'_> {
         self.set_recorded(LOGGED, is_on);
         log.mark_gap();
 
-        log.changed_epoch.store(0, Release);
         log.progress.restart((is_on && is_serving).then(|| self.now()));
         log.is_on.store(is_on, Relaxed);
         log.release_waiters();
@@ -416,7 +417,7 @@ impl Replicator<'_> {
     }
 }
 
-/// Iterates over the keys of each namespace, and whether they are logged.
-fn logged_keys(metadata: &Metadata) -> impl Iterator<Item = (&Option<Match>, bool)> {
-    metadata.namespaces.values().map(|spec| (&spec.matches, metadata.is_logged(spec)))
+/// Returns whether the logged `effect` applies to the files of the `checkpoint`.
+fn continues_files(metadata: &Metadata, checkpoint: Epoch, effect: Effect<'_>) -> bool {
+    effect.place().is_none_or(|(database, _, key)| metadata.log_history.continues(checkpoint, database & !PINNED, key))
 }

@@ -7,6 +7,7 @@ mod documents;
 mod kinds;
 
 use super::layout::require_level;
+use super::namespace::change::await_write_logs;
 use crate::args::apply::Apply;
 use dcache_app::confirm::Danger;
 use dcache_app::error::Result;
@@ -65,6 +66,8 @@ pub async fn run(app: &App, args: &Apply) -> Result<Exit> {
                 warn(remark);
             }
         }
+
+        await_write_logs(app, &control).await;
         app.out
             .status(&format!("{} {created} created, {updated} updated, {deleted} deleted", paint(Style::Green, "✔")));
         result = ApplyResult { risks: result.risks, ..done };

@@ -28,6 +28,7 @@ impl Metadata {
         let before = Before::of(self, command);
         let processes = command.may_change_nodes().then(|| self.processes_up());
         let generations = self.generations_before(command);
+        let logged_keys = self.logged_keys();
 
         match command {
             Command::Form { cluster_id, spec, nodes, table, namespaces, users, pin_rules, authority } => {
@@ -88,6 +89,7 @@ impl Metadata {
         self.epoch = Epoch(self.epoch.0 + 1);
         let lowest = self.nodes.values().map(|node| node.level).min().unwrap_or(self.level);
         self.level = self.level.max(lowest);
+        self.note_logged_keys(logged_keys);
 
         if let Some(processes) = processes {
             self.follow_processes(command, &processes);

@@ -85,7 +85,7 @@ fn recover(chunks: &[Vec<u8>]) -> Cluster {
     let saved_as = SavedAs {
         logical_time: 0,
         is_complete: true,
-        has_complete_log: false,
+        complete_log: None,
         is_of_earlier_release: false,
         unlogged: &[],
         is_renewed,

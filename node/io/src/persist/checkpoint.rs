@@ -29,7 +29,7 @@ use dcache_cluster::replication::Position;
 use dcache_protocol::{Epoch, PartitionId};
 use dcache_replication::saving::Savable;
 use dcache_replication::write_log::Durability;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
@@ -63,6 +63,8 @@ struct Checkpoint<'a> {
     publication: Publication,
     /// The value of [`super::dir::StoreDir::epoch`] at the start.
     epoch: u64,
+    /// The epoch of the node's view at the start.
+    view_epoch: Epoch,
     /// The first segment that replay needs afterwards.
     first: SegmentId,
     logical_time: u64,
@@ -138,7 +140,7 @@ impl Store {
         let epoch = self.dir.epoch();
         let synced = self.write_log().reached(Durability::Synced);
         if let Some(manifest) = self.dir.manifest().filter(|manifest| synced > manifest.synced) {
-            self.dir.write_manifest(epoch, &Manifest { synced, ..manifest })?;
+            self.dir.write_manifest(epoch, &Manifest { synced, is_closed: false, ..manifest })?;
             written.is_segment_recorded = true;
         }
         Ok(())
@@ -193,7 +195,6 @@ impl Store {
             self.core.saves().begin_rewrite(self.monotonic());
         }
 
-        let view_epoch = self.core.view().epoch();
         let result = loop {
             let epoch = self.dir.epoch();
             let result = self.attempt_checkpoint(metadata, rules, written, occasion, epoch);
@@ -209,13 +210,13 @@ impl Store {
             self.core.saves().end_rewrite(self.monotonic(), result.is_ok());
         }
         match &result {
-            Ok(()) => self.note_checkpoint(written, view_epoch),
+            Ok(view_epoch) => self.note_checkpoint(written, *view_epoch),
             Err(error) if !self.is_log_live() && self.write_log().is_on() => {
                 self.write_log().set_failing(error.to_string());
             }
             Err(_) => {}
         }
-        result
+        result.map(drop)
     }
 
     /// Records the end of a checkpoint that began when the node's view had `view_epoch`.
@@ -224,6 +225,7 @@ impl Store {
         self.write_log().note_checkpoint(view_epoch);
     }
 
+    /// Returns the epoch that the node's view had at the start.
     fn attempt_checkpoint(
         &self,
         metadata: &Metadata,
@@ -231,7 +233,8 @@ impl Store {
         written: &mut WrittenFiles,
         occasion: Occasion,
         epoch: u64,
-    ) -> io::Result<()> {
+    ) -> io::Result<Epoch> {
+        let view_epoch = self.core.view().epoch();
         if metadata.table.iter().any(|config| config.disk_recovery.is_some()) {
             return Err(io::Error::other("some partitions have not been loaded"));
         }
@@ -253,9 +256,10 @@ impl Store {
             }
         };
 
-        let checkpoint = Checkpoint { store: self, metadata, rules, occasion, publication, epoch, first, logical_time };
+        let checkpoint =
+            Checkpoint { store: self, metadata, rules, occasion, publication, epoch, view_epoch, first, logical_time };
         if publication == Publication::Single && is_broken(Rule::SegmentsAwaitTheFiles) {
-            checkpoint.commit(is_window, BTreeSet::new())?;
+            checkpoint.commit(is_window, BTreeMap::new())?;
         }
 
         let pacer = (publication == Publication::Single).then(|| self.pace_log(first.start));
@@ -270,7 +274,7 @@ impl Store {
         let settled = self.dir.settle();
         result.and(settled)?;
         written.changed.clear();
-        Ok(())
+        Ok(view_epoch)
     }
 
     /// Saves everything at shutdown.
@@ -284,10 +288,7 @@ impl Store {
         self.append_to_log();
 
         if let Some(manifest) = self.dir.manifest().filter(|_| self.is_log_complete() && rules.is_all_logged) {
-            let synced = self.flush_chain(manifest.chain, false)?;
-
-            // This only helps to detect later damage, so a full disk need not fail the shutdown.
-            let _ = self.dir.write_manifest(self.dir.epoch(), &Manifest { synced, ..manifest });
+            self.flush_chain(manifest.chain, false)?;
         } else {
             self.collect_changes(written, &self.core.replicator().savable());
             if rules.has_stop || self.dir.has_log() || !written.changed.is_empty() {
@@ -295,13 +296,19 @@ impl Store {
             }
         }
 
+        // This only helps to detect later damage, so a full disk need not fail the shutdown.
+        let _ = self.close_log();
         self.finish_last_write()
     }
 }
 
 impl Checkpoint<'_> {
-    /// Writes the partitions that need it. Returns all partitions that have a file afterwards.
-    fn write_files(&self, written: &mut WrittenFiles, pacer: Option<&Pacer<'_>>) -> io::Result<BTreeSet<PartitionId>> {
+    /// Writes the partitions that need it. Returns the stamps of all files that there are afterwards.
+    fn write_files(
+        &self,
+        written: &mut WrittenFiles,
+        pacer: Option<&Pacer<'_>>,
+    ) -> io::Result<BTreeMap<PartitionId, u32>> {
         let store = self.store;
         let files = store.dir.files();
 
@@ -312,7 +319,7 @@ impl Checkpoint<'_> {
             written.changed.contains(&held.partition) || self.is_outdated(held, files.get(&held.partition))
         });
 
-        let mut with_files: BTreeSet<PartitionId> = files.keys().copied().collect();
+        let mut stamps: BTreeMap<_, _> = files.iter().map(|(partition, file)| (*partition, file.stamp())).collect();
         let mut done = 0;
         for batch in due.chunks(FILES_PER_SYNC) {
             let mut unsynced = Vec::new();
@@ -326,9 +333,9 @@ impl Checkpoint<'_> {
             }
 
             self.publish(&unsynced)?;
-            with_files.extend(unsynced.iter().map(FinishedFile::partition));
+            stamps.extend(unsynced.iter().map(|file| (file.partition(), file.stamp())));
         }
-        Ok(with_files)
+        Ok(stamps)
     }
 
     /// Returns whether a partition needs a new file although its keys have not changed.
@@ -412,13 +419,12 @@ impl Checkpoint<'_> {
         files.iter().try_for_each(|file| self.store.dir.publish(file))
     }
 
-    fn commit(&self, is_window: bool, mut files: BTreeSet<PartitionId>) -> io::Result<()> {
+    fn commit(&self, is_window: bool, stamps: BTreeMap<PartitionId, u32>) -> io::Result<()> {
         let store = self.store;
 
         // A node with neither a log nor save points is returning to separate files, which may come and go.
-        if is_window && store.core.saves().interval_ms().is_none() {
-            files.clear();
-        }
+        let is_returning = is_window && store.core.saves().interval_ms().is_none();
+        let stamps = (!is_returning).then_some(stamps);
 
         let saved_flushes = store.unsaved_flushes.count();
         let synced = store.flush_chain(self.first.chain, is_window)?;
@@ -433,7 +439,10 @@ impl Checkpoint<'_> {
             logical_time: self.logical_time,
             written_unix_ms: store.unix_ms(),
             flushed: Default::default(),
-            files,
+            files: stamps.iter().flat_map(BTreeMap::keys).copied().collect(),
+            stamps,
+            is_closed: false,
+            epoch: self.view_epoch,
             member: None,
         };
 

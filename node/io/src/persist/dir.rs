@@ -14,6 +14,7 @@
 pub(super) mod checkpoint;
 mod encrypt;
 mod kept;
+mod moment;
 pub(super) mod split;
 
 use super::file::{FileHead, FileSummary, PartitionWriter, inspect, inspect_head, is_corrupt, read_from};
@@ -203,6 +204,7 @@ impl StoreDir {
         }
 
         store.drop_log_if_overtaken()?;
+        store.require_one_moment()?;
         Ok(store)
     }
 

@@ -14,7 +14,7 @@ use super::seal::{SealedFrames, SecretKey};
 use dcache_base::disk::{Disk, FileWriter, LocalDisk};
 use dcache_cluster::failover::Member;
 use dcache_cluster::replication::Position;
-use dcache_protocol::{Incarnation, NodeId, PartitionId};
+use dcache_protocol::{Epoch, Incarnation, NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::Path;
@@ -84,6 +84,8 @@ pub struct LogLink {
     pub complete_for: Vec<Incarnation>,
     /// The namespaces that were saved but not logged when the file was started.
     pub unlogged: Vec<String>,
+    /// The epoch of the checkpoint of the chain that was folded into the file.
+    pub epoch: Epoch,
 }
 
 impl FileHead {
@@ -110,38 +112,19 @@ impl FileSummary {
     pub fn log_offset(&self) -> u64 {
         if self.head.chain.is_some() { self.position.seq } else { 0 }
     }
-}
 
-/// The size and checksum of a whole file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WrittenTotals {
-    pub bytes: u64,
-    pub crc32: u32,
-}
+    /// Returns a number that tells this file from the other files of its partition, and survives its encryption.
+    pub fn stamp(&self) -> u32 {
+        let FileHead { written_by, written_unix_ms, chain, .. } = self.head;
+        let fields = [written_by.0, written_unix_ms, chain.unwrap_or(0), self.position.seq];
 
-/// A file that computes the size and checksum of the data written to it.
-struct Summed {
-    file: FileWriter,
-    sum: crc32fast::Hasher,
-    bytes: u64,
-}
-
-impl Write for Summed {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let length = self.file.write(bytes)?;
-        self.sum.update(&bytes[..length]);
-        self.bytes += length as u64;
-        Ok(length)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
+        crc32fast::hash(fields.map(u64::to_le_bytes).as_flattened())
     }
 }
 
 /// A writer for one partition file.
 pub struct PartitionWriter {
-    file: BufWriter<Summed>,
+    file: BufWriter<FileWriter>,
     bytes: u64,
     unsynced: u64,
     seals: Option<SealedFrames>,
@@ -152,15 +135,9 @@ fn damaged(why: &str) -> io::Error {
 }
 
 impl PartitionWriter {
-    /// Creates a file on the machine's file system, and starts it like [`PartitionWriter::new`].
-    pub fn create(path: &Path, head: &FileHead, key: Option<&SecretKey>) -> io::Result<PartitionWriter> {
-        PartitionWriter::new(LocalDisk.create(path)?, head, key)
-    }
-
     /// Writes the header to the empty `file`. If `head` has a salt, frames are encrypted with a key derived from the
     /// data key `key`.
     pub fn new(file: FileWriter, head: &FileHead, key: Option<&SecretKey>) -> io::Result<PartitionWriter> {
-        let file = Summed { file, sum: crc32fast::Hasher::new(), bytes: 0 };
         let mut file = BufWriter::with_capacity(1 << 18, file);
         file.write_all(FIRST)?;
         let bytes = serde_json::to_vec(head)?;
@@ -188,7 +165,7 @@ impl PartitionWriter {
         if self.unsynced >= SYNC_INTERVAL_BYTES {
             self.unsynced = 0;
             self.file.flush()?;
-            self.file.get_ref().file.sync_and_release()?;
+            self.file.get_ref().sync_and_release()?;
         }
         Ok(())
     }
@@ -206,7 +183,7 @@ impl PartitionWriter {
     /// Syncs the file as it is, which leaves it invalid. Used for the copy of a damaged file.
     pub fn finish_without_footer(mut self) -> io::Result<()> {
         self.file.flush()?;
-        self.file.get_ref().file.sync()
+        self.file.get_ref().sync()
     }
 
     /// Returns the total size of the frames written so far, in bytes.
@@ -215,14 +192,12 @@ impl PartitionWriter {
     }
 
     /// Writes the footer and syncs the file to disk.
-    pub fn finish(self, position: Position) -> io::Result<WrittenTotals> {
-        let (file, totals) = self.finish_unsynced(position)?;
-        file.sync()?;
-        Ok(totals)
+    pub fn finish(self, position: Position) -> io::Result<()> {
+        self.finish_unsynced(position)?.sync()
     }
 
     /// Writes the footer, and returns the file for the caller to sync.
-    pub fn finish_unsynced(mut self, position: Position) -> io::Result<(FileWriter, WrittenTotals)> {
+    pub fn finish_unsynced(mut self, position: Position) -> io::Result<FileWriter> {
         if let Some(mut seals) = self.seals.take() {
             self.write(&seals.seal(&encode_position(position), true)?)?;
         }
@@ -237,8 +212,7 @@ impl PartitionWriter {
 
         self.file.write_all(&foot)?;
         self.file.flush()?;
-        let Summed { file, sum, bytes } = self.file.get_ref();
-        Ok((file.clone(), WrittenTotals { bytes: *bytes, crc32: sum.clone().finalize() }))
+        Ok(self.file.get_ref().clone())
     }
 }
 
@@ -425,7 +399,8 @@ mod tests {
         for key in [None, SecretKey::of(&[7; 32])] {
             let head = FileHead { salt: key.as_ref().map(|_| SecretKey::salt()), ..head() };
             let position = Position { term: 5, seq: u64::MAX - 1 };
-            let mut writer = PartitionWriter::create(&path, &head, key.as_ref()).expect("created");
+            let mut writer =
+                PartitionWriter::new(LocalDisk.create(&path).expect("created"), &head, key.as_ref()).expect("created");
             let frames = [b"first".to_vec(), vec![7; 70_000], b"last".to_vec()];
             frames.iter().for_each(|frame| writer.add(frame).expect("written"));
             writer.add(b"").expect("nothing");

@@ -78,12 +78,19 @@ pub fn open(disk: Option<Arc<FlakyDisk>>, dir: &Path, count: u64, metadata: &Met
 pub fn serve(store: &Store, metadata: &Metadata, request: &str) -> String {
     let core = &store.core;
     let mut metadata = metadata.clone();
-    let mut reply = Vec::new();
 
     if let Some(command) = store.step(&metadata) {
         metadata.apply(&command, 0).expect("the change is valid");
         core.publish(Arc::new(metadata), None);
     }
+    execute(store, request)
+}
+
+/// Runs an inline request, without giving the `disk` thread a turn.
+pub fn execute(store: &Store, request: &str) -> String {
+    let core = &store.core;
+    let mut reply = Vec::new();
+
     let mut session = Session::new(core, ListenerKind::Gateway, 0, "a:1".into(), "b:1".into(), Arc::new(|| {}));
     if matches!(session.advance(core, request.as_bytes(), &mut reply).step, Step::Pause) {
         store.record_pending();

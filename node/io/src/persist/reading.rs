@@ -9,9 +9,9 @@ use dcache_cluster::failover::DiskRecovery;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::Position;
-use dcache_protocol::PartitionId;
 use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::text::counted;
+use dcache_protocol::{Epoch, PartitionId};
 use dcache_replication::SavedAs;
 use dcache_replication::saving::Omissions;
 use dcache_replication::write_log::Renewals;
@@ -123,8 +123,9 @@ impl Store {
         let config = &metadata.table[partition.index()];
         let is_only_logged = complete.is_some_and(|it| it.is_logged_for(me, config) && !it.is_final_for(me, config));
         let is_complete = complete.is_some() && !is_only_logged;
+        let complete_log = is_only_logged.then(|| self.dir.log_epoch(partition));
 
-        let Some(omissions) = self.load_file(partition, is_complete, is_only_logged, &Renewals::default()) else {
+        let Some(omissions) = self.load_file(partition, is_complete, complete_log, &Renewals::default()) else {
             // A standalone node has no replica to fall back on, so it keeps whatever it could read of a corrupt file.
             let is_served = !metadata.is_formed() && !self.dir.unreadable().contains_key(&partition);
             replicator.end_disk_recovery(partition, is_served);
@@ -179,7 +180,12 @@ impl Store {
     }
 
     /// Loads all files of a standalone node in parallel, before its log is replayed. The log has the `renewals`.
-    pub(super) fn load_files(&self, metadata: &Metadata, renewals: &Renewals, has_complete_log: bool) -> Omissions {
+    pub(super) fn load_files(
+        &self,
+        metadata: &Metadata,
+        renewals: &Renewals,
+        complete_log: Option<Epoch>,
+    ) -> Omissions {
         let complete = self.complete_standalone(metadata);
         let due: Vec<PartitionId> = self.dir.files().into_keys().collect();
         let next = AtomicUsize::new(0);
@@ -187,7 +193,7 @@ impl Store {
 
         self.in_parallel(due.len(), || {
             while let Some(partition) = due.get(next.fetch_add(1, Relaxed)) {
-                let loaded = self.load_file(*partition, complete.contains(partition), has_complete_log, renewals);
+                let loaded = self.load_file(*partition, complete.contains(partition), complete_log, renewals);
 
                 let mut worst = worst.lock();
                 *worst = worst.max(loaded.unwrap_or(Omissions::None));
@@ -201,7 +207,7 @@ impl Store {
         &self,
         partition: PartitionId,
         is_complete: bool,
-        has_complete_log: bool,
+        complete_log: Option<Epoch>,
         renewed_later: &Renewals,
     ) -> Option<Omissions> {
         let replicator = self.core.replicator();
@@ -218,14 +224,8 @@ impl Store {
                 let logical_time = head.logical_time;
                 let unlogged = head.log.as_ref().map_or(&[][..], |link| &link.unlogged);
                 let is_of_earlier_release = head.level < SAFE_DEFAULTS;
-                let saved_as = SavedAs {
-                    logical_time,
-                    is_complete,
-                    has_complete_log,
-                    is_of_earlier_release,
-                    unlogged,
-                    is_renewed,
-                };
+                let saved_as =
+                    SavedAs { logical_time, is_complete, complete_log, is_of_earlier_release, unlogged, is_renewed };
                 omissions = omissions.max(replicator.load_recovered_chunk(partition, saved_as, frame));
             }
         });

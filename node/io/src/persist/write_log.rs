@@ -124,7 +124,7 @@ impl Tail {
     /// Returns the chain with this `id`. Fails if it has ended.
     fn chain(&mut self, id: u64) -> io::Result<&mut Chain> {
         let chain = self.chain.as_mut().filter(|chain| chain.id == id);
-        chain.ok_or_else(|| io::Error::other("the write log was interrupted"))
+        chain.ok_or_else(|| io::Error::new(io::ErrorKind::Interrupted, "the write log was interrupted"))
     }
 }
 
@@ -236,6 +236,7 @@ impl Store {
         let mut segment = match chain.segment.take() {
             Some(segment) => segment,
             None => {
+                self.dir.reopen_log(chain.id)?;
                 chain.has_new_segment = true;
                 self.dir.create_segment(SegmentId { chain: chain.id, start: batch.start })?
             }
@@ -344,6 +345,20 @@ impl Store {
 
         self.sync_tail()?;
         Ok(self.log.tail.lock().chain(id)?.synced)
+    }
+
+    /// Records in the manifest where a live log ends at shutdown.
+    pub(super) fn close_log(&self) -> io::Result<()> {
+        let Some(manifest) = self.dir.manifest().filter(|_| self.is_log_live()) else { return Ok(()) };
+        self.flush_chain(manifest.chain, false)?;
+
+        // LOCK: no segment may be created meanwhile.
+        let mut tail = self.log.tail.lock();
+        let is_pending = tail.is_pending;
+        let chain = tail.chain(manifest.chain)?;
+        let is_closed = chain.synced == chain.written && !is_pending;
+
+        self.dir.write_manifest(self.dir.epoch(), &Manifest { synced: chain.synced, is_closed, ..manifest })
     }
 
     /// Puts the chain `id` into effect, once the manifest names it.

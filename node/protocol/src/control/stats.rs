@@ -159,6 +159,9 @@ pub struct DiskStats {
     /// The time since the write log was last synced, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_synced_ms: Option<u64>,
+    /// Whether the write log needs a checkpoint before it protects all logged keys.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub log_pending: bool,
     /// The reason why the node refuses logged writes, if it does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_failure: Option<String>,

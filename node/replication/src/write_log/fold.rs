@@ -4,11 +4,14 @@
 //! mini-transactions that never ended, and those that a new primary did not have. A [`Tail`] then collects the entries
 //! that follow one base, as chunks to append to that base's file.
 
+use super::continues_files;
 use super::record::{self, Base, Record, Start, StreamRecord};
 use crate::commit::message::put_bytes;
+use crate::effect::Effect;
 use crate::{Replicator, effect, round_records};
+use dcache_cluster::metadata::Metadata;
 use dcache_cluster::replication::Position;
-use dcache_protocol::{PartitionId, SlotRange};
+use dcache_protocol::{Epoch, PartitionId, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 
@@ -101,8 +104,17 @@ impl StreamSurvey {
         })
     }
 
-    /// Passes the entries of the batch at the offset `start` to those of the `tails` to which they belong.
-    pub fn collect(&self, start: u64, batch: &[u8], tails: &mut BTreeMap<PartitionId, Tail>) {
+    /// Passes the entries of the batch at the offset `start` to those of the `tails` to which they belong. The log's
+    /// checkpoint has the epoch `checkpoint`.
+    pub fn collect(
+        &self,
+        metadata: &Metadata,
+        checkpoint: Epoch,
+        start: u64,
+        batch: &[u8],
+        tails: &mut BTreeMap<PartitionId, Tail>,
+    ) {
+        let continues = |effect: Effect<'_>| continues_files(metadata, checkpoint, effect);
         let mut rest = batch;
 
         while let Some(record) = record::take(&mut rest) {
@@ -117,7 +129,7 @@ impl StreamSurvey {
 
             let offset = start + (batch.len() - rest.len()) as u64;
             for (_, tail) in tails.range_mut(self.partitions_in(slots)) {
-                tail.add(offset, position, bytes);
+                tail.add(offset, position, bytes, continues);
             }
         }
     }
@@ -187,7 +199,7 @@ impl Tail {
         chunk
     }
 
-    fn add(&mut self, offset: u64, position: Position, bytes: &[u8]) {
+    fn add(&mut self, offset: u64, position: Position, bytes: &[u8], continues: impl Fn(Effect<'_>) -> bool) {
         let is_cut = |(cut, after): &(u64, Position)| *cut > offset && position > *after;
         if !self.offsets.contains(&offset) || self.cuts.iter().any(is_cut) {
             return;
@@ -198,8 +210,8 @@ impl Tail {
 
         let is_record = round_records::is_record(bytes);
         let effect = if is_record { round_records::undo_effect(bytes) } else { Some(bytes) };
-        let place = effect.and_then(effect::decode_tagged).and_then(|(_, effect)| effect.place());
-        if place.is_none_or(|(_, slot, _)| self.slots.contains(&slot)) {
+        let is_own = |effect: Effect<'_>| effect.place().is_none_or(|(_, slot, _)| self.slots.contains(&slot));
+        if effect.and_then(effect::decode_tagged).is_none_or(|(_, effect)| is_own(effect) && continues(effect)) {
             put_bytes(bytes, if is_record { &mut self.records } else { &mut self.effects });
         }
     }

@@ -3,13 +3,14 @@
 //! The log is read twice. The [`Survey`] finds the mini-transactions that never ended, and the keys that are
 //! renewed. The [`Replay`] then applies each effect that is newer than its partition's file.
 
+use super::continues_files;
 use super::record::{self, Record};
 use crate::disk_recovery::{Loader, SavedAs};
 use crate::effect::{self, Effect};
 use crate::saving::Omissions;
 use crate::{Replicator, round_records};
 use dcache_engine::Tags;
-use dcache_protocol::PartitionId;
+use dcache_protocol::{Epoch, PartitionId};
 use std::collections::BTreeSet;
 
 /// Number of effects whose keys are prefetched together.
@@ -44,6 +45,8 @@ pub struct Replay<'a> {
     pub survey: &'a Survey,
     /// For each partition, the log offset up to which its file has all changes.
     pub offsets: &'a [u64],
+    /// The epoch of the log's checkpoint, or `None` if the log is only the window of a save.
+    pub checkpoint: Option<Epoch>,
     /// Whether the log has every acknowledged write of the logged namespaces.
     pub is_complete: bool,
 }
@@ -101,6 +104,10 @@ impl Replicator<'_> {
         let mut due = Vec::with_capacity(PREFETCHED);
         let mut omissions = Omissions::None;
 
+        let view = self.view();
+        let continues =
+            |effect: Effect<'_>| replay.checkpoint.is_none_or(|at| continues_files(&view.metadata, at, effect));
+
         while let Some(record) = record::take(&mut rest) {
             let end = start + (batch.len() - rest.len()) as u64;
 
@@ -115,7 +122,8 @@ impl Replicator<'_> {
                 }
                 Record::Effect { effect, .. } => {
                     let partition = effect.1.place().and_then(|(_, slot, _)| self.replication.of_slot(slot));
-                    if partition.is_some_and(|(number, _)| replay.offsets[number.index()] < end) {
+                    if partition.is_some_and(|(number, _)| replay.offsets[number.index()] < end) && continues(effect.1)
+                    {
                         due.push((effect, logical_time));
                     }
                 }
@@ -144,7 +152,7 @@ impl Replicator<'_> {
             let saved_as = SavedAs {
                 logical_time,
                 is_complete: false,
-                has_complete_log: replay.is_complete,
+                complete_log: replay.checkpoint.filter(|_| replay.is_complete),
                 is_of_earlier_release: false,
                 unlogged: &[],
                 is_renewed: &is_renewed,

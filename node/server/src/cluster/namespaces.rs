@@ -8,6 +8,7 @@ pub mod defaults;
 mod fit;
 mod key_moves;
 pub mod pin_fence;
+pub mod write_log;
 
 use crate::cluster::Cluster;
 use dcache_cluster::health::namespaces::shape;

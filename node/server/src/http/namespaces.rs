@@ -4,7 +4,7 @@ use super::error::{Failure, Json, Path, Query};
 use super::routes::Routes;
 use super::{ApiResult, ClusterState, until_applied, wrap};
 use crate::cluster::Cluster;
-use crate::cluster::namespaces::{backfill, preview};
+use crate::cluster::namespaces::{backfill, preview, write_log};
 use axum::extract::State;
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_node_control::switchover::until_others_apply;
@@ -98,22 +98,23 @@ pub(super) async fn change(
     let review = cluster.review_namespaces(before, &after).await?;
     review.require_accepted(accepted)?;
 
-    let warning = commit_reviewed(cluster, command, after).await?;
-    Ok(review.warnings.into_iter().chain(warning).collect())
+    let warnings = commit_reviewed(cluster, command, after).await?;
+    Ok([review.warnings, warnings].concat())
 }
 
 /// Commits a reviewed `command` that leads to `after`. If that changes the pins, also waits for the other nodes, which
 /// refuse writes to the relocated keys until they have applied it.
 ///
-/// Returns a warning if the replicas are still receiving keys that the command replicates.
+/// Returns warnings if the replicas or the write logs do not have the existing keys yet.
 pub(super) async fn commit_reviewed(
     cluster: &Arc<Cluster>,
     command: Command,
     after: Metadata,
-) -> Result<Option<String>, Failure> {
+) -> Result<Vec<String>, Failure> {
     let before = cluster.metadata();
     let changes_pins = before.pinning() != after.pinning();
     let changes_replication = backfill::is_needed(&before, &after);
+    let changes_log = after.has_write_log() && before.logged_keys() != after.logged_keys();
 
     if changes_replication {
         backfill::await_previous(cluster).await?;
@@ -125,5 +126,9 @@ pub(super) async fn commit_reviewed(
         // A node that takes longer is cut off, and is about to lose its lease.
         let _ = tokio::time::timeout(cluster.shared.failure_timeout().apply(), applied).await;
     }
-    Ok(if changes_replication { backfill::await_end(cluster).await } else { None })
+
+    let backfill = async { if changes_replication { backfill::await_end(cluster).await } else { None } };
+    let checkpoints = async { if changes_log { write_log::await_checkpoints(cluster).await } else { None } };
+    let (backfill, checkpoints) = tokio::join!(backfill, checkpoints);
+    Ok(backfill.into_iter().chain(checkpoints).collect())
 }

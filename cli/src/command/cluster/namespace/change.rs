@@ -12,17 +12,20 @@ use dcache_app::App;
 use dcache_app::confirm::Danger;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
-use dcache_app::output::{Style, clean, paint};
+use dcache_app::output::{LiveLine, Style, clean, paint};
 use dcache_client::{Control, Error};
 use dcache_protocol::LEVEL;
 use dcache_protocol::apply::ApplyRequest;
-use dcache_protocol::control::{ClusterStatus, ErrorCode, NamespaceStatus};
+use dcache_protocol::control::{ClusterStatus, DiskStats, ErrorCode, NamespaceStatus};
 use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::namespace::{
     ClusterShape, DEFAULT, NamespaceChange, NamespaceDeclaration, NamespaceSpecs, Pinning, Protection, merge,
 };
 use dcache_protocol::size::format_size;
 use dcache_protocol::text::counted;
+use std::time::Duration;
+
+const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The namespaces before and after a change.
 struct Preview {
@@ -131,6 +134,7 @@ pub async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) 
     app.confirm(&question, Danger::Moderate, &app.target()?)?;
 
     let status = preview.send(app, name, &[], async |accepted| control.delete_namespace(name, accepted).await).await?;
+    await_write_logs(app, control).await;
     app.out.status(&format!("{} namespace {} deleted", paint(Style::Green, "✔"), clean(name)));
     if app.out.is_machine() {
         app.out.object("Namespace", &status)?;
@@ -163,6 +167,7 @@ async fn carry_out(
 
     let request = async |accepted: &[Protection]| control.set_namespace(declaration, accepted).await;
     let status = preview.send(app, name, accepted, request).await?;
+    await_write_logs(app, control).await;
 
     if !differences.is_empty() {
         app.out.status(&format!("{} {name}: {differences}", paint(Style::Green, "✔")));
@@ -262,6 +267,24 @@ impl Preview {
         let accepted: Vec<Protection> = losses.iter().map(|loss| loss.protection).collect();
         Ok(request(&accepted).await?)
     }
+}
+
+/// Waits until every node's write log protects the logged keys, or fails. A node has warned if either takes long.
+pub async fn await_write_logs(app: &App, control: &Control) {
+    let line = LiveLine::start(&app.out);
+    let is_saving = |disk: &DiskStats| disk.log_pending && disk.log_failure.is_none() && disk.locked.is_none();
+
+    while let Ok(status) = control.cluster().await {
+        let saving = status.nodes.iter().filter(|node| node.report.iter().flat_map(|it| &it.disk).any(is_saving));
+        let names: Vec<&str> = saving.map(|node| node.name.as_str()).collect();
+        if names.is_empty() {
+            break;
+        }
+
+        line.show(format!("waiting for the checkpoint of {}", clean(&names.join(", "))));
+        tokio::time::sleep(CHECKPOINT_POLL_INTERVAL).await;
+    }
+    line.finish();
 }
 
 fn warn(app: &App, warning: &str) {

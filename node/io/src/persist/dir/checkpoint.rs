@@ -3,7 +3,7 @@
 //! A *staged* file, `NNNNN.next`, replaces its partition's file once the manifest names its chain. That is done after
 //! the commit, or at the next start, so a crash leaves either all old files or all new ones.
 
-use super::{KEPT_DIR, StoreDir};
+use super::{KEPT_DIR, StoreDir, VoidDirs};
 use crate::persist::file::{FileHead, FileSummary, PartitionWriter, inspect, is_corrupt};
 use crate::persist::flushed::FlushedDatabases;
 use crate::persist::seal::SecretKey;
@@ -11,7 +11,7 @@ use crate::persist::write_log::manifest::{MANIFEST_FILE, Manifest};
 use crate::persist::write_log::segment::{SegmentId, SegmentReader, SegmentWriter};
 use dcache_base::disk::{FileWriter, unless_missing};
 use dcache_cluster::replication::Position;
-use dcache_protocol::PartitionId;
+use dcache_protocol::{Epoch, PartitionId};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -59,13 +59,17 @@ impl NewFile {
         let NewFile { writer, head, publication } = self;
         let summary = FileSummary { head, position, bytes: writer.bytes() };
 
-        Ok(FinishedFile { file: writer.finish_unsynced(position)?.0, summary, publication })
+        Ok(FinishedFile { file: writer.finish_unsynced(position)?, summary, publication })
     }
 }
 
 impl FinishedFile {
     pub fn partition(&self) -> PartitionId {
         self.summary.head.partition
+    }
+
+    pub fn stamp(&self) -> u32 {
+        self.summary.stamp()
     }
 }
 
@@ -107,6 +111,13 @@ impl StoreDir {
         self.state.lock().manifest.clone()
     }
 
+    /// Returns the epoch of the checkpoint whose log was folded into the partition's file, or 0.
+    pub fn log_epoch(&self, partition: PartitionId) -> Epoch {
+        let state = self.state.lock();
+        let link = state.files.get(&partition).and_then(|file| file.head.log.as_ref());
+        link.map_or(Epoch(0), |link| link.epoch)
+    }
+
     /// Reads the manifest from the disk. The error is a message for the operator.
     pub fn load_manifest(&self) -> Result<Option<Manifest>, String> {
         let path = self.dir.join(MANIFEST_FILE);
@@ -124,8 +135,11 @@ impl StoreDir {
 
     /// Replaces the manifest, after everything that it refers to is durable. Fails if `epoch` is over.
     pub fn write_manifest(&self, epoch: u64, manifest: &Manifest) -> io::Result<()> {
-        let mut names = self.names.lock();
-        self.remove(&mut names)?;
+        self.replace_manifest(&mut self.names.lock(), epoch, manifest)
+    }
+
+    pub(super) fn replace_manifest(&self, names: &mut VoidDirs, epoch: u64, manifest: &Manifest) -> io::Result<()> {
+        self.remove(names)?;
         if self.epoch() != epoch {
             return Err(flushed_meanwhile());
         }

@@ -24,7 +24,7 @@ use crate::persist::rules::DiskRules;
 use crate::persist::writing::WrittenFiles;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_protocol::{PartitionId, Persist};
+use dcache_protocol::{Epoch, PartitionId, Persist};
 use dcache_replication::saving::Savable;
 use dcache_replication::write_log::PendingBase;
 use std::collections::BTreeSet;
@@ -97,7 +97,7 @@ impl Store {
     ) -> io::Result<()> {
         self.core.saves().begin_rewrite(self.monotonic());
         let view_epoch = self.core.view().epoch();
-        let result = self.attempt_member_checkpoint(metadata, rules, written, publication);
+        let result = self.attempt_member_checkpoint(metadata, rules, written, publication, view_epoch);
 
         self.publish_sizes();
         self.core.saves().end_rewrite(self.monotonic(), result.is_ok());
@@ -127,6 +127,7 @@ impl Store {
         rules: &DiskRules,
         written: &mut WrittenFiles,
         publication: Publication,
+        view_epoch: Epoch,
     ) -> io::Result<()> {
         let held = self.core.replicator().savable_with_lossy();
         self.require_needed(&held.iter().map(|held| held.partition).collect())?;
@@ -145,10 +146,10 @@ impl Store {
         let mut bases = Bases::new(self, metadata, rules, written, publication, first.chain);
         bases.pacer = (publication == Publication::Single).then(|| self.pace_log(first.start));
         if publication == Publication::Single && is_broken(Rule::SegmentsAwaitTheFiles) {
-            bases.commit(first, epoch)?;
+            bases.commit(first, epoch, view_epoch)?;
         }
 
-        let result = bases.write_all().and_then(|()| bases.commit(first, epoch));
+        let result = bases.write_all().and_then(|()| bases.commit(first, epoch, view_epoch));
         let result = result.and(self.dir.settle());
         if result.is_ok() {
             bases.confirm();
@@ -381,7 +382,7 @@ impl<'a> Bases<'a> {
     }
 
     /// Replaces the manifest, after which the log starts at `first`.
-    fn commit(&self, first: SegmentId, epoch: u64) -> io::Result<()> {
+    fn commit(&self, first: SegmentId, epoch: u64, view_epoch: Epoch) -> io::Result<()> {
         let store = self.store;
         let manifest = Manifest {
             chain: first.chain,
@@ -392,6 +393,7 @@ impl<'a> Bases<'a> {
             rules: self.rules.sum,
             logical_time: self.logical_time,
             written_unix_ms: store.unix_ms(),
+            epoch: view_epoch,
             member: Some(store.core.config().incarnation),
             ..Manifest::default()
         };

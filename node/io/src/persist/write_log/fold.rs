@@ -290,7 +290,7 @@ impl Fold<'_> {
         let is_listed = |incarnation| config.up_to_date().any(|member| *member == Member { node, incarnation });
         link.complete_for.retain(|it| self.is_whole && (is_listed(*it) || is_broken(Rule::LogsOfInSyncNodesDecide)));
 
-        let link = LogLink { chain: Some(self.manifest.chain), save: None, ..link };
+        let link = LogLink { chain: Some(self.manifest.chain), save: None, epoch: self.manifest.epoch, ..link };
         FileHead { generation: tail.generation(), written_unix_ms: fresh.written_unix_ms, log: Some(link), ..head }
     }
 
@@ -303,7 +303,7 @@ impl Fold<'_> {
 
         self.store.read_log(self.manifest, self.end, |start, batch| {
             self.store.counts.bytes_read.fetch_add(batch.len() as u64, Relaxed);
-            self.survey.collect(start, batch, tails);
+            self.survey.collect(self.metadata, self.manifest.epoch, start, batch, tails);
 
             unchecked_bytes += batch.len();
             if unchecked_bytes < CHUNK_BYTES {

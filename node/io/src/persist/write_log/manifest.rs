@@ -4,9 +4,9 @@
 
 use super::segment::SegmentId;
 use crate::persist::dir::STORE_DIR;
-use dcache_protocol::{Incarnation, PartitionId};
+use dcache_protocol::{Epoch, Incarnation, PartitionId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The name of the file in `store/`.
@@ -36,6 +36,15 @@ pub struct Manifest {
     pub flushed: BTreeSet<u16>,
     /// The partitions that have a file on a standalone node. Its checkpoints delete none, so a missing one is damage.
     pub files: BTreeSet<PartitionId>,
+    /// The stamp of each of those files, or `None` if the files are not tied to this manifest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stamps: Option<BTreeMap<PartitionId, u32>>,
+    /// Whether a shutdown has ended the log at `synced`, so that a later segment does not belong to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_closed: bool,
+    /// The epoch of the node's metadata when the checkpoint began.
+    #[serde(default)]
+    pub epoch: Epoch,
     /// The process that writes the log, if it is a cluster member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<Incarnation>,

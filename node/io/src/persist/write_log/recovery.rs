@@ -11,6 +11,7 @@ use super::manifest::Manifest;
 use super::segment::SegmentId;
 use crate::persist::Store;
 use crate::persist::dir::KEPT_DIR;
+use crate::persist::file::FileSummary;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::PartitionId;
@@ -119,7 +120,7 @@ impl Store {
         let location = self.dir.location().display();
         let read = read.map_err(|error| io::Error::other(format!("the write log in {location}: {error}")));
 
-        match read.and_then(|()| self.dir.check_files(manifest)) {
+        match read.and_then(|()| self.dir.check_files(manifest)).and_then(|()| self.check_offsets(manifest, end)) {
             Ok(()) => Ok((end, true)),
             Err(error) if self.log.is_rest_discarded.load(Relaxed) => {
                 tracing::warn!("continuing with the intact files and the log up to offset {end}: {error}");
@@ -127,6 +128,17 @@ impl Store {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Fails if a file is ahead of a log that ends at `end`. A file comes into use only once the log is synced up to it.
+    fn check_offsets(&self, manifest: &Manifest, end: u64) -> io::Result<()> {
+        let is_ahead = |file: &FileSummary| file.head.chain == Some(manifest.chain) && file.log_offset() > end;
+        if !self.dir.files().values().any(is_ahead) {
+            return Ok(());
+        }
+
+        let location = self.dir.location().display();
+        Err(io::Error::other(format!("the write log in {location} ends at offset {end}, before some of the files")))
     }
 
     /// Calls `visit` with the offset and the records of each batch before `end`. Fails if the log is damaged.
@@ -195,7 +207,8 @@ impl Store {
         self.write_log().resume_at(next_offset);
 
         let is_complete = manifest.is_live && log.is_whole;
-        let mut omissions = self.load_files(metadata, &log.survey.renewals, is_complete);
+        let checkpoint = manifest.is_live.then_some(manifest.epoch);
+        let mut omissions = self.load_files(metadata, &log.survey.renewals, checkpoint.filter(|_| is_complete));
         if !self.dir.unreadable().is_empty() {
             return Ok(false);
         }
@@ -205,7 +218,7 @@ impl Store {
             self.dir.check_files(manifest)?;
         }
 
-        let replay = Replay { survey: &log.survey, offsets: &offsets, is_complete };
+        let replay = Replay { survey: &log.survey, offsets: &offsets, checkpoint, is_complete };
         self.read_log(manifest, log.end, |start, batch| {
             self.counts.bytes_read.fetch_add(batch.len() as u64, Relaxed);
             if omissions != Omissions::NoMemory {
@@ -258,5 +271,71 @@ impl Store {
         // Loading may have left a gap, which has ended the chain again.
         let _ = self.go_live(manifest.chain);
         self.append_to_log();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::persist::fixture::{execute, open, serve};
+    use crate::persist::recover_standalone;
+    use dcache_cluster::metadata::Command;
+    use dcache_protocol::{Consistency, Incarnation, Match, NamespaceSpec, NodeId, NodeRecord, Persist};
+    use std::path::Path;
+    use std::sync::Arc;
+
+    /// Starts process number `count` with the namespaces of `before`, and loads its files.
+    fn start(dir: &Path, count: u64, before: &Metadata) -> Arc<Store> {
+        let fresh = Metadata::standalone(NodeRecord::new(NodeId(1), Incarnation(count), "n1"));
+        let mut metadata = Metadata { nodes: fresh.nodes, table: fresh.table, ..before.clone() };
+
+        let store = open(None, dir, count, &metadata, Persist::Log);
+        recover_standalone(&store, &mut metadata, (count > 1).then(|| Incarnation(count - 1)));
+        store.core.publish(Arc::new(metadata.clone()), None);
+        store.core.maintain(0, 1);
+        serve(&store, &metadata, "PING\r\n");
+        store
+    }
+
+    fn set(metadata: &mut Metadata, name: &str, persist: Persist, consistency: Consistency) {
+        let matches = Some(Match::Prefix(name.into()));
+        let persist = Some(persist);
+        let spec =
+            NamespaceSpec { name: name.into(), matches, persist, consistency, ..NamespaceSpec::default_namespace() };
+
+        metadata.apply(&Command::SetNamespace { spec: Box::new(spec) }, 0).expect("the change is valid");
+    }
+
+    /// Returns a list that was changed before and after its log was turned on, following a crash before the checkpoint.
+    fn list_after_early_crash(consistency: Consistency) -> String {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut metadata = Metadata::standalone(NodeRecord::new(NodeId(1), Incarnation(1), "n1"));
+        set(&mut metadata, "other", Persist::Log, Consistency::Eventual);
+        set(&mut metadata, "list", Persist::Every(3_600_000), consistency);
+
+        let store = start(dir.path(), 1, &metadata);
+        execute(&store, "RPUSH list saved\r\n");
+        store.save_now().expect("the keys are saved");
+        execute(&store, "RPUSH list unsaved\r\n");
+
+        let mut metadata = Metadata::clone(&store.core.view().metadata);
+        set(&mut metadata, "list", Persist::Log, consistency);
+        store.core.publish(Arc::new(metadata.clone()), None);
+        execute(&store, "RPUSH list logged\r\n");
+        store.append_to_log();
+        store.sync_log();
+        assert!(store.stats().log_pending);
+
+        execute(&start(dir.path(), 2, &metadata), "LRANGE list 0 -1\r\n")
+    }
+
+    #[test]
+    fn new_log_does_not_vouch_for_old_files() {
+        assert_eq!(list_after_early_crash(Consistency::Strong), "*0\r\n");
+    }
+
+    #[test]
+    fn new_log_does_not_edit_old_values() {
+        assert_eq!(list_after_early_crash(Consistency::Eventual), "*1\r\n$5\r\nsaved\r\n");
     }
 }

@@ -48,7 +48,7 @@ impl Log {
         assert!(node(0, &metadata(1)).replicator().survey_streams(&mut survey, 0, &self.0));
 
         let mut tails = BTreeMap::from([(number, survey.tail(number, file)?)]);
-        survey.collect(0, &self.0, &mut tails);
+        survey.collect(&Metadata::empty(), Epoch(0), 0, &self.0, &mut tails);
 
         let mut tail = tails.remove(&number)?;
         let chunk = tail.take_chunk();

@@ -83,7 +83,7 @@ fn check<T: PartialEq + std::fmt::Debug>(name: &str, whole: &[u8], read: impl Fn
 fn partition_files_read_the_same_once_encrypted() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("whole");
-    let mut writer = PartitionWriter::create(&path, &head(1), None).expect("created");
+    let mut writer = PartitionWriter::new(LocalDisk.create(&path).expect("created"), &head(1), None).expect("created");
     for frame in FRAMES {
         writer.add(frame).expect("written");
     }
