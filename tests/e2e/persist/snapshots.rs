@@ -415,7 +415,7 @@ fn hung_snapshot_blocks_neither_persistence_nor_shutdown() {
     assert_eq!(node.process.wait(), 0);
 }
 
-/// `tests/fixtures/snapshots` has a sample of each format, written by the release that `node/README.md` lists for it.
+/// `tests/fixtures/snapshots` has a sample of each format, written by the commit that its README lists.
 #[test]
 fn snapshots_of_every_format_can_be_restored() {
     let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/snapshots");

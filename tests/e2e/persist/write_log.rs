@@ -346,6 +346,16 @@ fn stored_wide_tags_keep_their_meaning() {
 }
 
 #[test]
+fn stored_stamps_match_their_files() {
+    let home = Home::new();
+    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/write-log/stamped"), &home.path().join("data"));
+
+    let node = start(&home, &[]);
+    let values = connect(&node).request(&["MGET", "job:saved", "job:logged", "cart:1"]);
+    assert_eq!(values, "*3\r\n$1\r\n1\r\n$1\r\n2\r\n$1\r\n3\r\n");
+}
+
+#[test]
 fn new_cluster_keeps_the_log() {
     let home = Home::new();
     let (mut node, _) = with_log(&home, &[]);
