@@ -123,6 +123,8 @@ pub fn run(seed: u64) -> Result<Outcome, String> {
 }
 
 fn step(run: &Run, server: &Server) {
+    server.begin_interleaving();
+
     match run.within(0..100) {
         0..55 => server.write(),
         55..70 => server.append_to_log(),

@@ -95,6 +95,10 @@ impl Volume {
         }
     }
 
+    pub fn file(&self, path: &Path) -> Option<Vec<u8>> {
+        self.files.get(path).map(|inode| inode.lock().bytes.clone())
+    }
+
     pub fn contents(&self) -> Contents {
         self.files.iter().map(|(path, inode)| (path.clone(), inode.lock().bytes.clone())).collect()
     }

@@ -320,6 +320,7 @@ const EXCLUDED: &[(&str, &str)] = &[
     ("command lolwut module object|help xgroup|help xinfo|help", "their replies are constant"),
     ("waitaof", "it never waits"),
     ("sync replconf", "the simulator does not transfer RDB files"),
+    ("snapshot", "Redis has no equivalent; `snapshots_are_one_instant` covers it"),
     ("migrate swapdb save bgsave bgrewriteaof shutdown replicaof slaveof failover", "dcache refuses them"),
 ];
 

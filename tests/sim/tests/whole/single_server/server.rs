@@ -16,6 +16,7 @@ use dcache_state::clients::Wake;
 use dcache_state::saves::SaveSettings;
 use std::cell::{Cell, RefCell};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::Path;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,9 +121,19 @@ impl Server {
         }
 
         process.core.replication().write_log.on_records(Arc::new(write_during_request));
-        let meanwhile = process.clone();
-        busy_disk::set_meanwhile(Some(Rc::new(move || meanwhile.run_clients())));
         Ok(Server(process))
+    }
+
+    /// Lets clients run between the disk's operations from now on, unless the log is still closed by a shutdown. The log's
+    /// thread then replaces the manifest, and can run neither beside itself nor inside another replacement.
+    pub fn begin_interleaving(&self) {
+        let manifest = self.run.volume.lock().file(&Path::new(DATA_DIR).join("store/log.json"));
+        let is_closed = manifest.is_some_and(|bytes| String::from_utf8_lossy(&bytes).contains("isClosed"));
+
+        if !is_closed && !self.core.replication().write_log.is_failing() {
+            let process = self.0.clone();
+            busy_disk::set_meanwhile(Some(Rc::new(move || process.run_clients())));
+        }
     }
 
     /// Stops gracefully. Returns whether all keys were saved.
