@@ -106,7 +106,8 @@ impl Server {
         core.saves().stand_in_for_redis(Some(SaveSettings { interval_ms: SAVE_INTERVAL_MS, ..Default::default() }));
 
         let disk = Arc::new(BusyDisk(Mount::attach(&run.volume)));
-        let store = Store::open_on(disk, core.clone(), DATA_DIR.as_ref(), ID, &[]).expect("the disk works at a start");
+        let store =
+            Store::open_on(disk, core.clone(), DATA_DIR.as_ref(), ID, &[]).map_err(|error| error.to_string())?;
         recover_standalone(&store, &mut metadata, (count > 1).then(|| Incarnation(count - 1)));
         core.publish(Arc::new(metadata), None);
         core.maintain(0, 1);

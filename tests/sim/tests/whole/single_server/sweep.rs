@@ -20,10 +20,10 @@ fn write_log_mutants_are_caught() {
         (Rule::MiniTransactionsReplayWhole, "never existed"),
         (Rule::RepliesAwaitTheLog, "lost writes"),
         (Rule::StrongRepliesAwaitTheSync, "lost writes"),
-        (Rule::FilesAwaitTheLog, "never existed"),
-        (Rule::SegmentsAwaitTheFiles, "never existed"),
+        (Rule::FilesAwaitTheLog, "before some of the files"),
+        (Rule::SegmentsAwaitTheFiles, "from another moment"),
         (Rule::ReplayedSegmentsAreSynced, "unreadable"),
-        (Rule::SavesAreAtomic, "never existed"),
+        (Rule::SavesAreAtomic, "from another moment"),
     ] {
         break_rule(Some(rule));
         let seen = (1..=3000).find(|seed| run(*seed).is_err_and(|violation| violation.contains(symptom)));
