@@ -48,7 +48,7 @@ pub struct SnapshotCreate {
     #[arg(long, env = "DCACHE_PERSIST_KEY", value_name = "WHERE")]
     pub persist_key: Option<KeySource>,
 
-    /// Maximum write rate per node, such as 40MiB/s, or `unlimited` [default: 64MiB/s]
+    /// Maximum write rate per node with --to, such as 40MiB/s, or `unlimited` [default: 64MiB/s]
     #[arg(long, value_name = "SIZE/s", value_parser = rate)]
     pub rate: Option<u64>,
 
@@ -120,7 +120,7 @@ pub struct SnapshotRestore {
 #[command(group = ArgGroup::new("destination").args(["to", "download"]))]
 #[command(group = ArgGroup::new("new").multiple(true).args(["every", "keep", "to", "download"]).conflicts_with("off"))]
 pub struct SnapshotSchedule {
-    /// Interval between snapshots, such as 6h
+    /// Interval between snapshots, such as 6h; at least 1m with --to
     #[arg(long, value_name = "DUR", value_parser = duration, requires_all = ["keep", "destination"])]
     pub every: Option<Duration>,
 

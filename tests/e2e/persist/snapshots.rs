@@ -329,6 +329,7 @@ fn corruption_and_missing_encryption_keys_are_reported() {
     assert!(partly.code == 9 && partly.stderr.contains("n1/n1-"), "{partly:?}");
     let restored: usize = client.request(&["DBSIZE"])[1..].trim().parse().unwrap();
     assert!((100..300).contains(&restored), "{restored} keys");
+    assert!(partly.stderr.contains(&format!("damaged parts of files: {} keys", 300 - restored)), "{partly:?}");
 
     std::fs::remove_file(&file).unwrap();
     let missing = restore(&[]);

@@ -146,7 +146,9 @@ async fn schedule(app: &App, args: &SnapshotSchedule) -> Result<Exit> {
     let control = app.control()?;
     let wanted = match (&args.every, args.keep, &args.to) {
         (Some(interval), Some(keep), Some(to)) => {
-            Some(Schedule { every_ms: interval.as_millis() as u64, keep, to: to.clone() }.to_string())
+            let text = Schedule { every_ms: interval.as_millis() as u64, keep, to: to.clone() }.to_string();
+            text.parse::<Schedule>().map_err(CliError::usage)?;
+            Some(text)
         }
         _ if args.off => None,
         _ => return print_schedule(app, &control.settings().await?.items),

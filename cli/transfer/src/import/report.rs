@@ -96,7 +96,12 @@ impl ImportReport {
     }
 
     pub fn skipped(&mut self, reason: &str, key: &[u8]) {
-        add(&mut self.skipped, reason, 1, vec![show_bytes(key)]);
+        self.skipped_many(1, reason, key);
+    }
+
+    /// Reports `keys` keys as skipped, for which `item` stands.
+    pub fn skipped_many(&mut self, keys: u64, reason: &str, item: &[u8]) {
+        add(&mut self.skipped, reason, keys, vec![show_bytes(item)]);
     }
 
     /// Reports a command of an append-only file that cannot be replayed.

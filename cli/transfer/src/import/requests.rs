@@ -370,6 +370,11 @@ impl ImportRequests {
         self.batch.report.skipped(why, what);
     }
 
+    /// Reports `keys` keys of the item `what` as skipped for the reason `why`.
+    pub fn skip_many(&mut self, keys: u64, why: &str, what: &[u8]) {
+        self.batch.report.skipped_many(keys, why, what);
+    }
+
     fn replaces(&self, key: &KeyRecord) -> bool {
         let is_begun = |(database, name): &(u64, Vec<u8>)| (*database, name) == (key.database, &key.name);
         self.wanted.replaces || self.wanted.begun.as_ref().is_some_and(is_begun)

@@ -28,6 +28,8 @@ struct Converter<'a> {
     reader: FileReader,
     /// The only namespace to restore, and a node that knows its keys.
     only: Option<(&'a str, LoadedSnapshot)>,
+    /// Number of whole keys that have been read from the current file, including those that are not wanted.
+    keys_read: u64,
     requests: &'a mut ImportRequests,
     send: &'a mut dyn FnMut(ImportBatch) -> bool,
 }
@@ -73,7 +75,7 @@ impl SnapshotSource {
 
         let export = Export::new(Some(RdbVersion::REDIS_7_4));
         let only = self.only.as_deref().map(|name| (name, LoadedSnapshot::new(manifest, 0)));
-        let mut converter = Converter { export, reader: FileReader::new(), only, requests, send };
+        let mut converter = Converter { export, reader: FileReader::new(), only, keys_read: 0, requests, send };
 
         let mut start = 0;
         for checked in &*self.files {
@@ -96,6 +98,7 @@ impl SnapshotSource {
     ) -> Result<bool, CliError> {
         let mut is_skipping = from > start;
         let mut failure = None;
+        converter.keys_read = 0;
 
         let read = self.snapshot.read_file(checked, &mut |item| match item {
             FileItem::Chunk(_, offset) if is_skipping => {
@@ -105,14 +108,21 @@ impl SnapshotSource {
             FileItem::Lost if is_skipping => true,
             FileItem::Lost => {
                 converter.export.skip_chunk();
-                converter.requests.skip("a damaged part of a file, with all of its keys", checked.file.path.as_bytes());
                 true
             }
             FileItem::Chunk(chunk, offset) => {
                 let is_wanted = converter.take(chunk).unwrap_or_else(|why| failure.replace(why).is_some());
+
+                // The loss in a damaged file is known only if one run reads all of it.
+                let offset = offset.filter(|_| checked.is_intact);
                 is_wanted && offset.is_none_or(|offset| converter.resume_at(start + offset))
             }
         });
+
+        if !checked.is_intact {
+            let lost = checked.file.entries.saturating_sub(converter.keys_read);
+            converter.requests.skip_many(lost, "lost in the damaged parts of files", checked.file.path.as_bytes());
+        }
 
         let failed =
             |why: String| CliError::new(Exit::Unhealthy, format!("cannot restore all of {}", self.dir())).why(why);
@@ -126,6 +136,8 @@ impl Converter<'_> {
         // RDB data has no place for tags and memcached flags.
         let mut metadata = VecDeque::new();
         self.export.add_chunk(chunk, |entry| {
+            self.keys_read += 1;
+
             let is_wanted =
                 self.only.as_ref().is_none_or(|(name, node)| node.is_in_namespace(name, entry.database, &entry.key));
             metadata.extend(is_wanted.then(|| (entry.tags.clone(), entry.flags)));
