@@ -508,7 +508,8 @@ async fn see_through(
     };
     match status.state {
         OperationState::Done => {
-            if app.out.stderr_is_terminal {
+            // The log of a backup job must say where the snapshot is.
+            if app.out.stderr_is_terminal || status.kind == OperationKind::Snapshot {
                 let after = after.unwrap_or_default();
                 app.out.status(&format!("{} {}{after}", paint(Style::Green, "✔"), outcome(&status)));
             }
