@@ -166,6 +166,8 @@ struct Space {
     kept_max: u64,
     /// Number of replica entries and held entries skipped since the last eviction.
     passed: u64,
+    /// Number of replica entries that have been evicted since the last full pass.
+    replicas_evicted: u8,
     /// Number of skipped held entries that other candidates have not made up for (`held.rs`).
     spared: u64,
     /// Set during [`Stripe::reclaim_held`].
@@ -447,6 +449,7 @@ impl Stripe {
                 live_bytes: 0,
                 kept: 0,
                 passed: 0,
+                replicas_evicted: 0,
                 spared: 0,
                 evicts_held: false,
                 sampled: EvenSequence::default(),

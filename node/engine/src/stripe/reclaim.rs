@@ -11,6 +11,15 @@ const LOOKAHEAD: usize = 16;
 /// Minimum number of consecutive replica entries that eviction skips before it evicts one.
 const PASSED_LEAST: u64 = 4096;
 
+/// Number of replica entries that are evicted after such a pass. With a pass for each, a large write would give up after
+/// it has evicted all other entries.
+const REPLICAS_PER_PASS: u8 = 64;
+
+/// Size from which an entry is skipped by eviction for [`LARGE_GRACE_MS`] after its last use. The buffers that carry such
+/// a value force evictions, and a policy that favours small entries would choose the value itself.
+const LARGE_BYTES: usize = 1 << 20;
+const LARGE_GRACE_MS: u64 = 1000;
+
 /// Minimum interval between sweeps of the same segment.
 const SWEEP_INTERVAL_MS: u64 = 1000;
 
@@ -341,7 +350,10 @@ impl Stripe {
 
         let queue = self.queue_for(namespace, self.segment(number).queue, Traits::of_entry(bytes, &layout));
         let is_kept = keeps || queue == PROTECTED;
-        let is_skipped = is_kept || self.passes(namespace, slot) || self.spares(namespace, slot);
+        // Another thread may have used the entry since this one read the clock.
+        let idle_ms = u64::from(now.wrapping_sub(used).cast_signed().unsigned_abs()) * item::TICK_MS;
+        let is_in_grace = length + heap >= LARGE_BYTES && idle_ms < LARGE_GRACE_MS;
+        let is_skipped = is_kept || self.passes(namespace, slot, is_in_grace) || self.spares(namespace, slot);
         let (queue, uses) = if is_skipped {
             (queue, word.uses())
         } else {
@@ -359,9 +371,12 @@ impl Stripe {
                     (queue % QUEUES as u8, uses)
                 }
                 _ if self.may_go(slot, hash, word, Cause::Evicted) => {
+                    let is_replica = self.role(slot) == SlotRole::Kept;
                     let space = self.space(namespace);
                     space.kept = 0;
-                    space.passed = 0;
+                    space.replicas_evicted =
+                        if is_replica { (space.replicas_evicted + 1) % REPLICAS_PER_PASS } else { 0 };
+                    space.passed = if space.replicas_evicted > 0 { full_pass(space.stats.items) } else { 0 };
                     done.has_evicted = true;
                     done.bytes += (length + heap) as u64;
                     self.count_gone(slot, hash, word, Cause::Evicted);
@@ -414,15 +429,17 @@ impl Stripe {
         true
     }
 
-    /// Returns whether eviction skips an entry because it is in a replica slot. After a full pass of only such entries
-    /// there is nothing else to evict, so they are no longer skipped.
-    fn passes(&mut self, namespace: NamespaceId, slot: u16) -> bool {
-        if self.role(slot) != SlotRole::Kept {
+    /// Returns whether eviction skips an entry because it is in a replica slot, or large and recently used. After a full
+    /// pass of only such entries there is nothing else to evict, so they are no longer skipped. The large ones go last.
+    fn passes(&mut self, namespace: NamespaceId, slot: u16, is_in_grace: bool) -> bool {
+        let passes = u64::from(self.role(slot) == SlotRole::Kept) + 2 * u64::from(is_in_grace);
+        if passes == 0 {
             return false;
         }
+
         let space = self.space(namespace);
         space.passed += 1;
-        space.passed <= space.stats.items.max(PASSED_LEAST)
+        space.passed <= passes * full_pass(space.stats.items)
     }
 
     /// Moves a walked segment with a single surviving entry to the tail of `queue`, without copying.
@@ -590,4 +607,9 @@ impl Stripe {
 
         (dropped, false)
     }
+}
+
+/// Returns the number of entries that eviction skips in a stripe with `items` before it takes a replica's.
+fn full_pass(items: u64) -> u64 {
+    items.max(PASSED_LEAST)
 }

@@ -244,6 +244,16 @@ fn replica_entries_survive_expiry_and_eviction() {
 }
 
 #[test]
+fn large_write_displaces_replica_entries() {
+    let (engine, _) = new(16 << 20, Policy::Lru);
+    for id in numbered(0..5200, |slot| role_of(slot) == SlotRole::Kept) {
+        set(&engine, &id, &[1; 10_000], None, 0).unwrap();
+    }
+
+    assert!(set(&engine, &(0, vec![7]), &vec![2; 8 << 20], None, 0).is_ok());
+}
+
+#[test]
 #[cfg(feature = "volume")]
 fn last_resort_eviction_of_replica_entries_is_journaled() {
     let (engine, replica) = new(2 << 20, Policy::Lru);
