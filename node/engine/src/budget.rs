@@ -365,6 +365,11 @@ impl Budget {
         self.unevictable(namespace) + self.arena.run_bytes_min() as u64 > most
     }
 
+    /// Returns whether the namespace's maximum has room for `bytes`, if it holds nothing else.
+    pub fn is_within_max(&self, namespace: NamespaceId, bytes: u64) -> bool {
+        bytes <= self.of(namespace).max_bytes.load(Relaxed)
+    }
+
     fn is_above_max(&self, namespace: NamespaceId) -> bool {
         let account = self.of(namespace);
         account.bytes.load(Relaxed) > account.max_bytes.load(Relaxed)

@@ -352,7 +352,9 @@ impl Stripe {
         let is_kept = keeps || queue == PROTECTED;
         // Another thread may have used the entry since this one read the clock.
         let idle_ms = u64::from(now.wrapping_sub(used).cast_signed().unsigned_abs()) * item::TICK_MS;
-        let is_in_grace = length + heap >= LARGE_BYTES && idle_ms < LARGE_GRACE_MS;
+        let is_in_grace = length + heap >= LARGE_BYTES
+            && idle_ms < LARGE_GRACE_MS
+            && self.budget.is_within_max(namespace, (length + heap) as u64);
         let is_skipped = is_kept || self.passes(namespace, slot, is_in_grace) || self.spares(namespace, slot);
         let (queue, uses) = if is_skipped {
             (queue, word.uses())
