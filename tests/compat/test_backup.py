@@ -19,10 +19,15 @@ JOBS = 200
 KEY = "command:printf %064d 0"
 
 
+@pytest.fixture(scope="session")
+def weed(install):
+    """The SeaweedFS program. The wider scope installs it before a test leaves the machine's network."""
+    return install.conda("seaweedfs", ROOT / "target/seaweedfs") / "weed"
+
+
 @pytest.fixture
-def s3(install, private_network, tmp_path):
+def s3(weed, private_network, tmp_path):
     """The environment of a client of an S3 server that has the bucket `backups`."""
-    weed = install.conda("seaweedfs", ROOT / "target/seaweedfs") / "weed"
     identity = {"name": "test", "credentials": [{"accessKey": "access", "secretKey": "secret"}], "actions": ["Admin"]}
     (tmp_path / "s3.json").write_text(json.dumps({"identities": [identity]}))
     (tmp_path / "s3").mkdir()
