@@ -69,7 +69,7 @@ def kill(cluster, name):
 def read_everything():
     queries = {"/v1/locate": {"key": "s:1"}, "/v1/trace": {"id": 1}}
     for method, path in sorted(routes()):
-        if method == "get" and "{id}" not in path:
+        if method == "get" and "{id}" not in path and path != "/v1/snapshots/file":
             call(method, path, query=queries.get(path), name="default")
 
 
@@ -116,6 +116,9 @@ def access():
 
 def operations():
     finish(call("post", "/v1/snapshots", {"to": os.path.abspath("snapshots")})["id"])
+    [snapshot] = call("get", "/v1/snapshots")["items"]
+    call("get", "/v1/snapshots/file", query={"path": f"{snapshot['folder']}/manifest.json", "offset": 0})
+
     pace = {"rateBytes": 1 << 20, "movesAtOnce": 1, "guardP99Us": 0}
     drain = start("drain", ["n4"], pace=pace)
     call("post", "/v1/operations/{id}/{verb}", id=drain, verb="pause")
