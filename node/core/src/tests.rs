@@ -8,6 +8,7 @@ mod client_memory;
 mod clocks;
 mod disk_recovery;
 mod dumps;
+mod failed_saves;
 mod grace;
 mod invalidation;
 mod lease;

@@ -164,9 +164,14 @@ impl<'a> Invocation<'a> {
         }
 
         let start = out.len();
-        let result = match node.replication().write_log.is_in_use() {
-            true => self.run_with_log(client, out),
-            false => self.run_command(client, out),
+        let log = &node.replication().write_log;
+        let result = if log.is_in_use() {
+            self.run_with_log(client, out)
+        } else {
+            if self.command.is_write() {
+                log.admit_mini_transaction();
+            }
+            self.run_command(client, out)
         };
 
         if node.keyspace.events.has_subscribers() && self.command.is_write() && !dcache_engine::saves_undo() {

@@ -94,6 +94,12 @@ impl WriteLog {
         Some(offset)
     }
 
+    /// Records that a write runs without a check of the disk, so that a later failure does not refuse the rest of its request.
+    #[inline]
+    pub fn admit_mini_transaction(&self) {
+        admit(|| true);
+    }
+
     /// Returns whether no logged request is half done, except for anchored rounds, and none can begin.
     pub(crate) fn is_halted(&self) -> bool {
         self.is_unavailable() && self.open_mini_transactions.load(Relaxed) == 0

@@ -58,6 +58,9 @@ impl Cluster {
     /// Returns a part of a snapshot's file from a node that has it (`GET /v1/snapshots/file`).
     pub async fn snapshot_file(self: &Arc<Cluster>, query: FileQuery) -> Result<FileRange, ApiError> {
         let mut failure = not_found(&query.path);
+        if query.node.is_some_and(|node| !self.metadata().nodes.contains_key(&node)) {
+            return Err(failure);
+        }
 
         for node in query.node.map_or_else(|| self.up_nodes(), |node| vec![node]) {
             let range = match node == self.shared.id {
