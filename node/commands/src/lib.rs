@@ -565,6 +565,11 @@ impl Command {
         self.flags.has(Flags::DENYOOM)
     }
 
+    /// Returns `true` if the command, or the script that it runs, may store its arguments.
+    pub fn may_store(&self) -> bool {
+        self.may_allocate() || (self.routing == Routing::Script && self.may_write())
+    }
+
     /// Returns `true` for write commands and for script commands that are not read-only.
     pub fn may_write(&self) -> bool {
         self.is_write() || self.routing == Routing::Script && !self.is_read()

@@ -428,6 +428,20 @@ impl Node {
         (self.engine().resident_bytes(), self.engine().limit_bytes())
     }
 
+    /// Returns `false` if the buffers for a write of `bytes` would evict entries, and still leave too little to store it.
+    pub(crate) fn may_receive(&self, bytes: usize) -> bool {
+        /// Buffers that can hold a write on a member: the request, its forwarded copy or log entry, and the link's queue.
+        const COPIES_IN_CLUSTER: u64 = 3;
+
+        if bytes <= crate::session::LARGE_BYTES {
+            return true;
+        }
+
+        let view = self.view();
+        let is_alone = view.owns_everything() && !view.has_replicas();
+        self.engine().may_buffer(bytes as u64, if is_alone { 1 } else { COPIES_IN_CLUSTER })
+    }
+
     /// Evicts a few entries if the engine is above its limit. Returns `true` if there may be more to evict.
     pub fn trim_step(&self) -> bool {
         const ENTRIES: usize = 64;

@@ -348,16 +348,17 @@ impl Session {
         self.state.file
     }
 
-    /// Refuses the incomplete request at the start of `input`, if it would store an argument whose length
-    /// `fits` rejects. Returns `true` in that case; [`Session::advance`] then skips the request as it arrives. Call it
-    /// only after [`Step::NeedInput`].
+    /// Refuses the incomplete request at the start of `input` if it is a write that is already too large for the node's
+    /// memory. Returns `true` in that case; [`Session::advance`] then skips the request as it arrives. Call it only
+    /// after [`Step::NeedInput`].
     #[cold]
-    pub fn refuse_unless(&mut self, input: &[u8], out: &mut Vec<u8>, fits: impl FnOnce(usize) -> bool) -> bool {
+    pub fn refuse_oversized(&mut self, input: &[u8], out: &mut Vec<u8>) -> bool {
         if self.listener_kind == ListenerKind::Memcached {
-            return self.refuse_value_unless(input, fits);
+            return self.refuse_oversized_value(input);
         }
 
-        let Some(command) = self.batch.discard_unless(&self.node, input, fits) else { return false };
+        let queued = self.state.transaction.as_ref().map_or(0, |transaction| transaction.stored_bytes);
+        let Some(command) = self.batch.discard_oversized(&self.node, input, queued) else { return false };
 
         let start = out.len();
         Reply::new(out, self.state.context.version).error(&WireError::OutOfMemory);

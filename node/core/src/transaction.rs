@@ -60,6 +60,8 @@ pub(crate) struct Transaction {
     pub has_failed: bool,
     pub requests: Vec<Vec<u8>>,
     bytes: usize,
+    /// The part of `bytes` that belongs to commands that may store their arguments.
+    pub stored_bytes: usize,
     /// Whether every request involves only the owner of its one key.
     pub is_plain: bool,
     /// Whether a queued request changes the function libraries.
@@ -78,6 +80,7 @@ impl Transaction {
             has_failed: false,
             requests: Vec::new(),
             bytes: 0,
+            stored_bytes: 0,
             is_plain: true,
             changes_functions: false,
             selected: None,
@@ -87,7 +90,7 @@ impl Transaction {
     }
 
     /// Adds a request. A transaction that has failed keeps none, because they will never run.
-    pub fn queue(&mut self, args: Args<'_>) -> Result<(), WireError> {
+    pub fn queue(&mut self, node: &Node, command: &Command, args: Args<'_>) -> Result<(), WireError> {
         if self.has_failed {
             return Ok(());
         }
@@ -99,6 +102,14 @@ impl Transaction {
         if self.requests.len() >= REQUESTS_MAX || self.bytes > BYTES_MAX {
             self.fail();
             return Err(other("ERR the transaction is too large"));
+        }
+
+        if command.may_store() {
+            self.stored_bytes += request.len();
+            if !node.may_receive(self.stored_bytes) {
+                self.fail();
+                return Err(WireError::OutOfMemory);
+            }
         }
 
         self.reserve(request.capacity())?;
@@ -115,6 +126,7 @@ impl Transaction {
     pub fn fail(&mut self) {
         self.has_failed = true;
         self.requests = Vec::new();
+        self.stored_bytes = 0;
         self.watched = Watched::default();
         self.charge.set(0);
     }

@@ -230,7 +230,7 @@ fn value_that_cannot_fit_evicts_nothing() {
 }
 
 #[test]
-fn built_value_that_replicas_cannot_fit_evicts_nothing() {
+fn write_that_a_cluster_cannot_fit_evicts_nothing() {
     let home = Home::busy();
     let start = |number| Node::start(&home, &format!("n{number}"), &["--memory", "64MiB"]);
     let nodes = formed(&home, (1..=3).map(start).collect(), 1);
@@ -242,6 +242,20 @@ fn built_value_that_replicas_cannot_fit_evicts_nothing() {
 
     assert!(client.request(&["SETRANGE", "built", "41943040", "x"]).starts_with("-OOM"));
     assert!(client.request(&["SETBIT", "built", "335544320", "1"]).starts_with("-OOM"));
+    assert_eq!(client.request(&["DBSIZE"]), ":2400\r\n");
+
+    // No argument reveals the size of these requests.
+    let value = "v".repeat(100_000);
+    let keys: Vec<String> = (0..280).map(|number| format!("new:{number}")).collect();
+    let pairs = keys.iter().flat_map(|key| [key.as_str(), value.as_str()]);
+    let reply = client.request(&["MSET"].into_iter().chain(pairs).collect::<Vec<_>>());
+    assert!(reply.starts_with("-OOM"), "{reply}");
+    assert_eq!(client.request(&["DBSIZE"]), ":2400\r\n");
+
+    assert_eq!(client.request(&["MULTI"]), "+OK\r\n");
+    let replies: Vec<String> = keys.iter().map(|key| client.request(&["SET", key, &value])).collect();
+    assert!(replies.iter().any(|reply| reply.starts_with("-OOM")));
+    assert!(client.request(&["EXEC"]).starts_with("-EXECABORT"));
     assert_eq!(client.request(&["DBSIZE"]), ":2400\r\n");
 }
 

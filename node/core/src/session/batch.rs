@@ -139,18 +139,12 @@ impl Batch {
         self.next -= 1;
     }
 
-    /// Discards the incomplete request at the start of `input`, and returns its command, if that command may store data and
-    /// `fits` rejects the length of the argument that is arriving.
-    pub fn discard_unless(
-        &mut self,
-        node: &Node,
-        input: &[u8],
-        fits: impl FnOnce(usize) -> bool,
-    ) -> Option<&'static Command> {
+    /// Discards the incomplete request at the start of `input`, and returns its command, if the node cannot store it
+    /// beside the `queued` bytes of its transaction.
+    pub fn discard_oversized(&mut self, node: &Node, input: &[u8], queued: usize) -> Option<&'static Command> {
         let (name, length) = self.parser.arriving(input)?;
         let command = if self.follows_renames { node.config.renames.lookup(name) } else { command::lookup(name) }?;
-        let may_store = command.may_allocate() || (command.routing == Routing::Script && command.may_write());
-        if !may_store || fits(length) {
+        if !command.may_store() || node.may_receive(queued + length) {
             return None;
         }
 

@@ -247,12 +247,15 @@ impl Session {
         Advance { consumed, step, commit_waits: Vec::new(), held: Vec::new() }
     }
 
-    /// Treats the value that is arriving like one above memcached's item size limit, if `fits` rejects its length.
-    /// Returns `true` in that case.
-    pub(super) fn refuse_value_unless(&mut self, input: &[u8], fits: impl FnOnce(usize) -> bool) -> bool {
+    /// Treats the value that is arriving like one above memcached's item size limit, if the node cannot store it.
+    /// Returns `true` in that case, once per request.
+    pub(super) fn refuse_oversized_value(&mut self, input: &[u8]) -> bool {
+        if self.reading.refuses_value {
+            return false;
+        }
         let NextInInput::Wanted(wanted) = self.next_memcached(input) else { return false };
 
-        self.reading.refuses_value = !fits(input.len() + wanted);
+        self.reading.refuses_value = !self.node.may_receive(input.len() + wanted);
         self.reading.refuses_value
     }
 

@@ -139,7 +139,7 @@ impl Request<'_> {
             }
             () => routed.and(on_disk),
         };
-        if let Err(error) = routed.and_then(|()| transaction.queue(self.args)) {
+        if let Err(error) = routed.and_then(|()| transaction.queue(self.node, command, self.args)) {
             return self.reject(command, &error, state, out);
         }
 

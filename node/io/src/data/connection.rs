@@ -591,9 +591,14 @@ impl Connection {
             self.worker.flush_replication();
 
             match advance.step {
-                Step::NeedInput { wanted } if wanted > LARGE_BYTES && self.refuse_oversized(&input[consumed..]) => {}
                 Step::NeedInput { wanted } => {
-                    self.input_needed = input.len() - consumed + wanted;
+                    let needed = input.len() - consumed + wanted;
+                    if needed > LARGE_BYTES && self.refuse_oversized(&input[consumed..]) {
+                        self.input_needed = 0;
+                        continue;
+                    }
+
+                    self.input_needed = needed;
                     return (consumed, NextWait::Read);
                 }
                 Step::OutputFull => {

@@ -78,18 +78,6 @@ const TRIM_TIME_PART: u32 = 8;
 /// Time after the last such trim for which the allocator keeps little free memory.
 const SCARCITY_DURATION: Duration = Duration::from_secs(5);
 
-/// Number of buffers that can hold a value on one node of a cluster: the request, its forwarded copy or log entry, and
-/// the link's queue.
-const COPIES_IN_CLUSTER: u64 = 3;
-
-/// Returns `false` if the buffers for a value of `bytes` would evict entries, and still leave too little to store it.
-pub fn may_receive(core: &Node, bytes: u64) -> bool {
-    let view = core.view();
-    let is_alone = view.owns_everything() && !view.has_replicas();
-
-    core.engine().may_buffer(bytes, if is_alone { 1 } else { COPIES_IN_CLUSTER })
-}
-
 /// Makes the node evict entries whenever transactions, scripts and other client state need their memory.
 pub fn make_room_on_demand(shared: &Arc<Shared>) {
     let weak = Arc::downgrade(shared);

@@ -316,10 +316,10 @@ impl Parser {
         self.last()
     }
 
-    /// Returns the command name of an incomplete request, and the declared length of the argument that is arriving.
+    /// Returns the command name of an incomplete request, and its length as far as its headers have declared it.
     /// `input` must start at that request.
     pub fn arriving<'a>(&self, input: &'a [u8]) -> Option<(&'a [u8], usize)> {
-        let Phase::BulkBytes { length, .. } = self.phase else { return None };
+        let (length, _) = self.declared()?;
         let name = self.ranges.get(self.first)?;
 
         Some((&input[name.start as usize..name.end as usize], length))
@@ -328,10 +328,19 @@ impl Parser {
     /// Discards the request that [`Parser::arriving`] has reported. Later calls return its bytes, from the first one on,
     /// as [`Progress::Empty`], so the caller need not buffer them.
     pub fn discard(&mut self) {
-        let Phase::BulkBytes { remaining, length } = self.phase else { unreachable!("an argument is arriving") };
+        let Some((bytes, remaining)) = self.declared() else { unreachable!("a request is arriving") };
 
         self.ranges.truncate(self.first);
-        self.phase = Phase::Discarding { remaining: remaining - 1, bytes: self.position + length + 2 };
+        self.phase = Phase::Discarding { remaining, bytes };
+    }
+
+    /// Returns the bytes that the headers of an incomplete request account for, and the number of further arguments.
+    fn declared(&self) -> Option<(usize, usize)> {
+        match self.phase {
+            Phase::BulkHeader { remaining } => Some((self.position, remaining)),
+            Phase::BulkBytes { remaining, length } => Some((self.position + length + 2, remaining - 1)),
+            Phase::Start | Phase::Discarding { .. } => None,
+        }
     }
 
     /// Returns the number of retained arguments, including those of an incomplete request.

@@ -4,7 +4,6 @@
 
 use super::{Connection, NextWait};
 use crate::state::buffers::Need;
-use crate::state::memory::may_receive;
 use dcache_core::session::{LARGE_BYTES, ReplySize};
 use std::io;
 use tokio::time::Instant;
@@ -90,7 +89,7 @@ impl Connection {
     #[cold]
     pub(super) fn refuse_oversized(&mut self, input: &[u8]) -> bool {
         let out = self.outbox.tail(&self.worker.spares);
-        self.session.refuse_unless(input, out, |length| may_receive(&self.shared.core, length as u64))
+        self.session.refuse_oversized(input, out)
     }
 
     /// Returns `true` if a blocked client has sent more than can be buffered. It must then be disconnected: the end of

@@ -287,16 +287,19 @@ proptest! {
 #[test]
 fn discarded_request_is_skipped_in_any_chunks() {
     let input = b"*5\r\n$3\r\nSET\r\n$1\r\nk\r\n$10\r\n*1\r\n$1\r\nab\r\n$0\r\n\r\n$2\r\nNX\r\n*1\r\n$4\r\nPING\r\n";
-    let header_end = 25;
 
-    for chunk in 1..input.len() {
+    // The request is discarded before, inside and after the header of its value.
+    let cuts = [(20, 20), (22, 20), (25, 37)];
+    let cases = cuts.into_iter().flat_map(|cut| (1..input.len()).map(move |chunk| (cut, chunk)));
+
+    for ((received, declared), chunk) in cases {
         let mut parser = Parser::new(Limits::default());
-        assert_eq!(parser.parse(&input[..header_end]), Ok(Progress::Incomplete { wanted: 12 }));
-        assert_eq!(parser.arriving(input), Some((&b"SET"[..], 10)));
+        assert!(matches!(parser.parse(&input[..received]), Ok(Progress::Incomplete { .. })));
+        assert_eq!(parser.arriving(input), Some((&b"SET"[..], declared)));
         parser.discard();
 
         let mut start = 0;
-        let mut end = header_end;
+        let mut end = received;
         loop {
             match parser.parse(&input[start..end]).unwrap() {
                 Progress::Empty { consumed } => start += consumed,
