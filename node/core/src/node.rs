@@ -432,8 +432,10 @@ impl Node {
     pub(crate) fn may_receive(&self, bytes: usize) -> bool {
         /// Buffers that can hold a write on a member: the request, its forwarded copy or log entry, and the link's queue.
         const COPIES_IN_CLUSTER: u64 = 3;
+        /// The size up to which the buffers fit in the node's allowance for overhead.
+        const SMALL_BYTES: usize = 256 << 10;
 
-        if bytes <= crate::session::LARGE_BYTES {
+        if bytes <= SMALL_BYTES {
             return true;
         }
 
