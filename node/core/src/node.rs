@@ -43,6 +43,7 @@ use dcache_keyspace::{Keyspace, SplitMix};
 use dcache_notifications::interests::Interests;
 use dcache_notifications::topology;
 use dcache_notifications::topology::TopologyPushes;
+use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::tls::Certificate;
 use dcache_protocol::{Epoch, FailureTimeout, NodeId, PartitionId, SLOTS};
@@ -428,20 +429,17 @@ impl Node {
         (self.engine().resident_bytes(), self.engine().limit_bytes())
     }
 
-    /// Returns `false` if the buffers for a write of `bytes` would evict entries, and still leave too little to store it.
-    pub(crate) fn may_receive(&self, bytes: usize) -> bool {
-        /// Buffers that can hold a write on a member: the request, its forwarded copy or log entry, and the link's queue.
-        const COPIES_IN_CLUSTER: u64 = 3;
+    /// Fails if the buffers for a write of `bytes` could evict entries, and still leave too little to store it.
+    pub(crate) fn check_write_size(&self, bytes: usize) -> Result<(), WireError> {
         /// The size up to which the buffers fit in the node's allowance for overhead.
         const SMALL_BYTES: usize = 256 << 10;
+        const TOO_LARGE: &str =
+            "OOM the write is too large for the node's memory. Send less at once, or raise --memory";
 
-        if bytes <= SMALL_BYTES {
-            return true;
+        match bytes <= SMALL_BYTES || self.engine().may_buffer(bytes as u64) {
+            true => Ok(()),
+            false => Err(WireError::Other(TOO_LARGE.into())),
         }
-
-        let view = self.view();
-        let is_alone = view.owns_everything() && !view.has_replicas();
-        self.engine().may_buffer(bytes as u64, if is_alone { 1 } else { COPIES_IN_CLUSTER })
     }
 
     /// Evicts a few entries if the engine is above its limit. Returns `true` if there may be more to evict.

@@ -51,7 +51,6 @@ use crate::script::LuaVm;
 use crate::session::batch::{Batch, NextInBatch};
 use dcache_commands::{self as command};
 use dcache_engine::TagHash;
-use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::reply::Reply;
@@ -358,10 +357,10 @@ impl Session {
         }
 
         let queued = self.state.transaction.as_ref().map_or(0, |transaction| transaction.stored_bytes);
-        let Some(command) = self.batch.discard_oversized(&self.node, input, queued) else { return false };
+        let Some((command, error)) = self.batch.discard_oversized(&self.node, input, queued) else { return false };
 
         let start = out.len();
-        Reply::new(out, self.state.context.version).error(&WireError::OutOfMemory);
+        Reply::new(out, self.state.context.version).error(&error);
         self.node.record_error(self.worker, &out[start..], Some(command), Some(&self.client));
         if self.state.replies.is_silent() {
             out.truncate(start);

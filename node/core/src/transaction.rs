@@ -106,10 +106,7 @@ impl Transaction {
 
         if command.may_store() {
             self.stored_bytes += request.len();
-            if !node.may_receive(self.stored_bytes) {
-                self.fail();
-                return Err(WireError::OutOfMemory);
-            }
+            node.check_write_size(self.stored_bytes).inspect_err(|_| self.fail())?;
         }
 
         self.reserve(request.capacity())?;

@@ -280,7 +280,7 @@ impl<'a> Context<'a> {
     pub fn reserve_for_built(&self, key: &[u8], length: usize, reserve: usize) -> Result<Guard<'a>, WireError> {
         let engine = &self.keyspace.engine;
         let place = self.place_of(key);
-        if engine.role(place.slot.number()) == SlotRole::Journaled && !engine.may_buffer(length as u64, 1) {
+        if engine.role(place.slot.number()) == SlotRole::Journaled && !engine.may_buffer(length as u64) {
             return Err(self.namespaces.out_of_memory(self.database, key));
         }
 

@@ -208,7 +208,7 @@ fn value_that_cannot_fit_evicts_nothing() {
     }
     let keys = client.request(&["DBSIZE"]);
 
-    for mib in [20, 60] {
+    for mib in [14, 20, 60] {
         let reply = client.request(&["SET", "large", &"x".repeat(mib << 20), "EX", "100"]);
         assert!(reply.starts_with("-OOM"), "{mib} MiB: {reply}");
         assert_eq!(client.request(&["DBSIZE"]), keys, "{mib} MiB");

@@ -14,6 +14,7 @@ use crate::node::Node;
 use dcache_commands::{self as command, Command, Routing};
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::Slot;
+use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::Pins;
 use dcache_protocol::resp::parse::{Args, ArgsLocation, Limits, Parser, Progress, ProtocolError};
 use dcache_state::view::View;
@@ -139,17 +140,23 @@ impl Batch {
         self.next -= 1;
     }
 
-    /// Discards the incomplete request at the start of `input`, and returns its command, if the node cannot store it
-    /// beside the `queued` bytes of its transaction.
-    pub fn discard_oversized(&mut self, node: &Node, input: &[u8], queued: usize) -> Option<&'static Command> {
+    /// Discards the incomplete request at the start of `input`, if the node cannot store it beside the `queued` bytes
+    /// of its transaction. Returns its command and its error in that case.
+    pub fn discard_oversized(
+        &mut self,
+        node: &Node,
+        input: &[u8],
+        queued: usize,
+    ) -> Option<(&'static Command, WireError)> {
         let (name, length) = self.parser.arriving(input)?;
         let command = if self.follows_renames { node.config.renames.lookup(name) } else { command::lookup(name) }?;
-        if !command.may_store() || node.may_receive(queued + length) {
+        if !command.may_store() {
             return None;
         }
 
+        let error = node.check_write_size(queued + length).err()?;
         self.parser.discard();
-        Some(command)
+        Some((command, error))
     }
 
     /// Advances to the next request. `input` must start at the client's first unconsumed byte.

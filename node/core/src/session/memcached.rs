@@ -255,7 +255,7 @@ impl Session {
         }
         let NextInInput::Wanted(wanted) = self.next_memcached(input) else { return false };
 
-        self.reading.refuses_value = !self.node.may_receive(input.len() + wanted);
+        self.reading.refuses_value = self.node.check_write_size(input.len() + wanted).is_err();
         self.reading.refuses_value
     }
 
