@@ -16,9 +16,9 @@
 //!
 //! A client's requests are paused while it has more than `Buffers::unread_bytes_max` of unread replies, or too many
 //! forwarded requests in flight. Its replies therefore never take more than that limit plus one reply. A client that is
-//! over the limit and reads nothing for 10 s is disconnected and counted; below the limit, the timeout is 60 s. When
-//! the buffers of all clients together reach their limit, clients that need large buffers wait, and those that make
-//! no progress are disconnected sooner (`connection/pressure.rs`).
+//! over the limit and reads nothing for 10 s is disconnected and counted. Below the limit, it may pause for any time,
+//! as in Redis, unless the buffers of all clients together reach their limit. Clients that need large buffers then wait,
+//! and those that make no progress are disconnected (`connection/pressure.rs`).
 //!
 //! Some clients write a whole pipeline before they read. While replies cannot be written, the connection therefore keeps
 //! reading, up to the same limit again. Beyond that, the remaining requests fail (`connection/overflow.rs`).
@@ -58,7 +58,7 @@ use tokio::time::Instant;
 /// Poll interval while a client waits for buffer space.
 const BUFFER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Time after which a client that reads none of its pending replies is disconnected.
+/// Time after which a client that reads none of its pending replies is disconnected, if the node's buffers are full.
 const WRITE_STALL: Duration = Duration::from_secs(60);
 
 /// Replaces `WRITE_STALL` while a client has more than `Buffers::unread_bytes_max` of unread replies, or has large
@@ -254,6 +254,8 @@ impl Connection {
                 let awaits_buffer_space =
                     !may_read || (next_wait == NextWait::Unblock && self.awaits_buffer_space.get());
                 let retry = awaits_buffer_space.then(|| Instant::now() + BUFFER_POLL_INTERVAL);
+                // Other clients can fill the buffers without waking this one.
+                let retry = retry.or_else(|| self.is_waiting.then(|| Instant::now() + WRITE_STALL));
                 self.check_stall(next_wait, may_read)?;
 
                 let deadline = unread
@@ -432,16 +434,19 @@ impl Connection {
         (self.input.len() / 16).max(INPUT_GROWTH_MAX)
     }
 
-    /// Returns the time by which the client must read some of its replies, or `None` if no write is blocked.
+    /// Returns the time by which the client must read some of its replies, or `None` if it may take any time.
     fn write_deadline(&self) -> Option<Instant> {
         if !self.is_waiting {
             return None;
         }
 
         let unread = self.outbox.ready_bytes();
-        let is_over_bound =
-            unread > self.shared.buffers.unread_bytes_max || (unread > LARGE_BYTES && self.shared.buffers.is_full());
-        Some(self.progress_at + if is_over_bound { WRITE_STALL_OVER_BOUND } else { WRITE_STALL })
+        let is_full = self.shared.buffers.is_full();
+        if unread > self.shared.buffers.unread_bytes_max || (unread > LARGE_BYTES && is_full) {
+            return Some(self.progress_at + WRITE_STALL_OVER_BOUND);
+        }
+
+        is_full.then(|| self.progress_at + WRITE_STALL)
     }
 
     fn settle(&mut self) {
