@@ -11,7 +11,7 @@ use crate::handlers::run::{CallSite, RunMode};
 use crate::node::Node;
 use crate::{route, transaction};
 use dcache_commands as command;
-use dcache_commands::Command;
+use dcache_commands::{Command, Routing};
 use dcache_engine::{Kind, ValueRef};
 use dcache_keyspace::StreamWant;
 use dcache_protocol::error::WireError;
@@ -64,7 +64,7 @@ pub(super) enum Service {
     Notified,
     /// The waiter has a turn, and has been or will be notified.
     Expected,
-    /// The waiter is local, but another request has locked one of its other keys. It has a turn meanwhile.
+    /// The waiter is local, but one of its other keys is locked, or awaits older waiters. It has a turn meanwhile.
     Locked,
 }
 
@@ -135,6 +135,14 @@ impl Waiters {
         ahead
     }
 
+    /// Returns whether `elements` are more than the waiters older than `age` will take from a key, at one each.
+    fn has_surplus(&self, key: &WaitedKey, elements: usize, age: Arrival, now: Duration) -> bool {
+        let queues = self.queues.lock();
+        let older = queues.keys.get(key).into_iter().flat_map(|queue| queue.places.range(..age));
+
+        older.filter(|(_, place)| queues.comes(&place.waiter, now)).take(elements).count() < elements
+    }
+
     /// Returns the first entry in a key's wait queue from the position `start` on. Also returns its position,
     /// and whether any waiter in the queue wakes when the key is deleted.
     fn next_place(&self, key: &WaitedKey, start: Bound<Arrival>) -> Option<(Arrival, QueuePlace, bool)> {
@@ -179,8 +187,7 @@ impl Node {
         }
     }
 
-    /// Returns the keys of a blocking request whose elements are reserved for waiters older than `age`. Remote waiters
-    /// need a round trip to claim their elements, and a faster client must not take them in the meantime.
+    /// Returns the sorted keys from which a blocking request must not take, because of waiters older than `age`.
     pub(crate) fn promised(
         &self,
         database: u16,
@@ -188,6 +195,45 @@ impl Node {
         args: Args<'_>,
         age: Arrival,
     ) -> Vec<Box<[u8]>> {
+        let mut keys = self.reserved(database, command, args, age);
+        if self.would_skip_element(database, command, args, age, &keys) {
+            keys = super::keys_of(command, args);
+            keys.sort_unstable();
+        }
+
+        keys
+    }
+
+    /// Returns whether a pop would take from a later key, although older waiters will leave it an element of an earlier,
+    /// `reserved` one. It must then wait for them, or it would ignore the order of its keys.
+    fn would_skip_element(
+        &self,
+        database: u16,
+        command: &'static Command,
+        args: Args<'_>,
+        age: Arrival,
+        reserved: &[Box<[u8]>],
+    ) -> bool {
+        let is_move = command.routing == Routing::SameSlot;
+        if reserved.is_empty() || is_move {
+            return false;
+        }
+
+        let keys = || command::keys_of(command, args).map(|key| (database, Box::from(key)));
+        let is_free = |key: &WaitedKey| reserved.binary_search(&key.1).is_err();
+        let Some(taken) = keys().position(|key| is_free(&key) && self.inspect_key(&key).is_some()) else {
+            return false;
+        };
+
+        keys().take(taken).any(|key| {
+            self.inspect_key(&key)
+                .is_some_and(|(_, elements)| self.blocking.has_surplus(&key, elements, age, self.now()))
+        })
+    }
+
+    /// Returns the sorted keys of a blocking request whose elements are reserved for waiters older than `age`. Remote
+    /// waiters need a round trip to claim their elements, and a faster client must not take them in the meantime.
+    fn reserved(&self, database: u16, command: &'static Command, args: Args<'_>, age: Arrival) -> Vec<Box<[u8]>> {
         if !self.blocking.has_waiters() || !command.is_write() {
             return Vec::new();
         }
@@ -359,8 +405,13 @@ impl Node {
                 return Err(WireError::NotServing);
             }
 
+            state.promised = self.reserved(waiter.context.database, command, args, waiter.arrival());
+            if self.would_skip_element(waiter.context.database, command, args, waiter.arrival(), &state.promised) {
+                service = Service::Locked;
+                return Err(WireError::NotServing);
+            }
+
             waiter.track_keys(self);
-            state.promised = self.promised(waiter.context.database, command, args, waiter.arrival());
             CallSite::for_peer(self, view, worker)
                 .invocation(command, args, waiter.context.database, RunMode::Standalone)
                 .run(&mut state, &mut out)?;

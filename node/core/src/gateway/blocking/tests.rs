@@ -208,6 +208,35 @@ fn later_clients_cannot_take_reserved_elements() {
 }
 
 #[test]
+fn pop_prefers_the_surplus_of_a_reserved_key() {
+    let [high, low] = [0, 1].map(|number| key_of(1, 3, number));
+
+    for at in [1, 2] {
+        for (items, expected) in [("a b", popped(&high, "b")), ("a", popped(&low, "c"))] {
+            let cluster = Cluster::new(3);
+            cluster.exchange_interests();
+            let mut first = waiting(&cluster, 0, &format!("BLPOP {high} 0"));
+
+            let mut pusher = cluster.client(1, ListenerKind::Gateway);
+            pusher.run(&format!("RPUSH {low} c"));
+            pusher.run(&format!("RPUSH {high} {items}"));
+
+            // The first waiter has been notified but has not retried yet.
+            let mut second = cluster.client(at, ListenerKind::Gateway);
+            let mut reply = second.request(&format!("BLPOP {high} {low} 0"));
+            cluster.exchange_interests();
+            assert_eq!(first.received(), popped(&high, "a"));
+
+            cluster.exchange_interests();
+            if reply.is_empty() {
+                reply = second.received();
+            }
+            assert_eq!(reply, expected, "{items}, at node {at}");
+        }
+    }
+}
+
+#[test]
 fn move_across_nodes_keeps_its_turn_during_its_round() {
     for gateway in [0, 1] {
         let cluster = Cluster::new(3);

@@ -219,6 +219,8 @@ fn regression_seeds_pass() {
         (2042989, "MSET evicts keys for its first value, and its second does not fit"),
         (2047915, "a switchover waits for an earlier proposal, which an outage of the leader has lost"),
         (2049467, "a committed flush is unconfirmed, because its partition has moved away before the reply"),
+        (2061836, "a subscriber is disconnected, because it has not read for a minute"),
+        (2063159, "a pop takes from its second key, although an older waiter leaves it an element of the first"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
