@@ -229,34 +229,50 @@ fn value_that_cannot_fit_evicts_nothing() {
     assert_eq!(client.request(&["DBSIZE"]), keys);
 }
 
-#[test]
-fn write_that_a_cluster_cannot_fit_evicts_nothing() {
-    let home = Home::busy();
-    let start = |number| Node::start(&home, &format!("n{number}"), &["--memory", "64MiB"]);
-    let nodes = formed(&home, (1..=3).map(start).collect(), 1);
+/// Starts three nodes of 64 MiB, and fills them with `count` cached values of 20 kB.
+fn filled_cluster(home: &Home, count: usize) -> (Vec<Node>, RespClient) {
+    let start = |number| Node::start(home, &format!("n{number}"), &["--memory", "64MiB"]);
+    let nodes = formed(home, (1..=3).map(start).collect(), 1);
+
     let mut client = RespClient::connect(&nodes[0].gateway);
     let small = "s".repeat(20_000);
-    for number in 0..2400 {
+    for number in 0..count {
         assert_eq!(client.request(&["SET", &format!("cached:{number}"), &small, "EX", "1000"]), "+OK\r\n");
     }
+
+    (nodes, client)
+}
+
+#[test]
+fn built_value_that_replicas_cannot_fit_evicts_nothing() {
+    let home = Home::busy();
+    let (_nodes, mut client) = filled_cluster(&home, 2400);
 
     assert!(client.request(&["SETRANGE", "built", "41943040", "x"]).starts_with("-OOM"));
     assert!(client.request(&["SETBIT", "built", "335544320", "1"]).starts_with("-OOM"));
     assert_eq!(client.request(&["DBSIZE"]), ":2400\r\n");
+}
 
-    // No argument reveals the size of these requests.
+/// No header reveals the size of these requests, so the gateway needs room for the part that arrives before it knows.
+#[test]
+fn write_of_many_values_is_refused_while_it_arrives() {
+    const TOO_LARGE: &str = "-OOM the write is too large";
+
+    let home = Home::busy();
+    let (_nodes, mut client) = filled_cluster(&home, 1300);
     let value = "v".repeat(100_000);
-    let keys: Vec<String> = (0..280).map(|number| format!("new:{number}")).collect();
+    let keys: Vec<String> = (0..400).map(|number| format!("new:{number}")).collect();
+
     let pairs = keys.iter().flat_map(|key| [key.as_str(), value.as_str()]);
     let reply = client.request(&["MSET"].into_iter().chain(pairs).collect::<Vec<_>>());
-    assert!(reply.starts_with("-OOM"), "{reply}");
-    assert_eq!(client.request(&["DBSIZE"]), ":2400\r\n");
+    assert!(reply.starts_with(TOO_LARGE), "{reply}");
+    assert_eq!(client.request(&["DBSIZE"]), ":1300\r\n");
 
     assert_eq!(client.request(&["MULTI"]), "+OK\r\n");
     let replies: Vec<String> = keys.iter().map(|key| client.request(&["SET", key, &value])).collect();
-    assert!(replies.iter().any(|reply| reply.starts_with("-OOM")));
+    assert!(replies.iter().any(|reply| reply.starts_with(TOO_LARGE)));
     assert!(client.request(&["EXEC"]).starts_with("-EXECABORT"));
-    assert_eq!(client.request(&["DBSIZE"]), ":2400\r\n");
+    assert_eq!(client.request(&["DBSIZE"]), ":1300\r\n");
 }
 
 #[test]
