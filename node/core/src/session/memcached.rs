@@ -248,12 +248,10 @@ impl Session {
     }
 
     /// Treats the value that is arriving like one above memcached's item size limit, if the node cannot store it.
-    /// Returns `true` in that case, once per request.
+    /// Returns `true` in that case.
     pub(super) fn refuse_oversized_value(&mut self, input: &[u8]) -> bool {
-        if self.reading.refuses_value {
-            return false;
-        }
-        let NextInInput::Wanted(wanted) = self.next_memcached(input) else { return false };
+        // An incomplete line, such as a long multi-get, wants one byte and has no value to refuse.
+        let NextInInput::Wanted(wanted @ 2..) = self.next_memcached(input) else { return false };
 
         self.reading.refuses_value = self.node.check_write_size(input.len() + wanted).is_err();
         self.reading.refuses_value
