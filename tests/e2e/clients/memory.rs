@@ -229,6 +229,15 @@ fn value_that_cannot_fit_evicts_nothing() {
     assert_eq!(client.request(&["DBSIZE"]), keys);
 }
 
+#[test]
+fn long_multi_get_does_not_fail_the_next_set() {
+    let home = Home::busy();
+    let node = Node::start(&home, "n1", &[["--memory", "32MiB"], memcached::FLAGS].concat());
+
+    let keys = format!(" {}", "k".repeat(249)).repeat(36_000);
+    assert_eq!(memcached::exchange(&node, &format!("get{keys}|set small 0 0 1|x|")), "END|STORED|");
+}
+
 /// Starts three nodes of 64 MiB, and fills them with `count` cached values of 20 kB.
 fn filled_cluster(home: &Home, count: usize) -> (Vec<Node>, RespClient) {
     let start = |number| Node::start(home, &format!("n{number}"), &["--memory", "64MiB"]);
