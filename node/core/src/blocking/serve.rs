@@ -135,14 +135,6 @@ impl Waiters {
         ahead
     }
 
-    /// Returns whether `elements` are more than the waiters older than `age` will take from a key, at one each.
-    fn has_surplus(&self, key: &WaitedKey, elements: usize, age: Arrival, now: Duration) -> bool {
-        let queues = self.queues.lock();
-        let older = queues.keys.get(key).into_iter().flat_map(|queue| queue.places.range(..age));
-
-        older.filter(|(_, place)| queues.comes(&place.waiter, now)).take(elements).count() < elements
-    }
-
     /// Returns the first entry in a key's wait queue from the position `start` on. Also returns its position,
     /// and whether any waiter in the queue wakes when the key is deleted.
     fn next_place(&self, key: &WaitedKey, start: Bound<Arrival>) -> Option<(Arrival, QueuePlace, bool)> {
@@ -225,10 +217,18 @@ impl Node {
             return false;
         };
 
-        keys().take(taken).any(|key| {
-            self.inspect_key(&key)
-                .is_some_and(|(_, elements)| self.blocking.has_surplus(&key, elements, age, self.now()))
-        })
+        keys().take(taken).any(|key| self.has_surplus(&key, age))
+    }
+
+    /// Returns whether a key has more elements than the waiters older than `age` will take, at one each.
+    pub(crate) fn has_surplus(&self, key: &WaitedKey, age: Arrival) -> bool {
+        let Some((_, elements)) = self.inspect_key(key) else { return false };
+        let now = self.now();
+
+        let queues = self.blocking.queues.lock();
+        let older = queues.keys.get(key).into_iter().flat_map(|queue| queue.places.range(..age));
+
+        older.filter(|(_, place)| queues.comes(&place.waiter, now)).take(elements).count() < elements
     }
 
     /// Returns the sorted keys of a blocking request whose elements are reserved for waiters older than `age`. Remote

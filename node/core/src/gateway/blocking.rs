@@ -45,7 +45,8 @@ use std::time::Duration;
 /// no timeout. An optional second line holds the rewritten request to use for later attempts.
 const NOTHING: &[u8] = b"+dcache.waits ";
 
-/// Suffix of the timeout in such a reply, if the node has left an element to an older waiter.
+/// Suffix of the timeout in such a reply, if the node has left an element to an older waiter. In the reply to a poll, it
+/// is followed by the position of the first key that those waiters will not empty, if there is one.
 const YIELDED: &[u8] = b" yielded";
 
 /// Prefix of the reply from a node whose first key with data may not be popped yet. It is followed by that key's
@@ -79,6 +80,8 @@ enum Answer {
     Data(Vec<u8>),
     /// The position among the client's keys of the owner's first key with data.
     Ready(usize),
+    /// The position of the owner's first key that will have data once older waiters are served. The client is registered.
+    Surplus(usize),
     /// The owner has no data, and has registered the client if that may block.
     Empty,
 }
@@ -221,7 +224,7 @@ impl Attempt<'_> {
                 Answer::Data(reply)
                     if command.routing == Routing::SameSlot && self.blocked.is_some() && is_null(&reply) => {}
                 Answer::Data(reply) => return Ok(Some(reply)),
-                Answer::Ready(_) | Answer::Empty => return Ok(None),
+                Answer::Ready(_) | Answer::Surplus(_) | Answer::Empty => return Ok(None),
             }
         }
     }
@@ -263,14 +266,20 @@ impl Attempt<'_> {
         let Share { owner, places } = question.share;
         let reply = response.map_err(|error| self.setback(*owner, error, question.consumes))?;
 
+        let place_of = |position: &[u8]| {
+            let place = parse_integer(position).and_then(|at| places.get(usize::try_from(at).ok()?));
+            place.copied().ok_or_else(|| Setback::Failed(super::merge::malformed()))
+        };
+
         if let Some(rest) = reply.strip_prefix(NOTHING) {
-            self.note_registration(question.share, rest);
-            return Ok(Answer::Empty);
+            return match self.note_registration(question.share, rest) {
+                Some(position) => place_of(position).map(Answer::Surplus),
+                None => Ok(Answer::Empty),
+            };
         }
 
         if let Some(position) = reply.strip_prefix(READY) {
-            let place = parse_integer(position.trim_ascii_end()).and_then(|at| places.get(usize::try_from(at).ok()?));
-            return place.copied().map(Answer::Ready).ok_or_else(|| Setback::Failed(super::merge::malformed()));
+            return place_of(position.trim_ascii_end()).map(Answer::Ready);
         }
 
         if let Some(error) = reply.strip_prefix(b"-") {
@@ -303,9 +312,10 @@ impl Attempt<'_> {
         }
     }
 
-    /// Records that an owner has no data. `details` is the rest of its reply, after [`NOTHING`].
-    fn note_registration(&mut self, share: &Share, details: &[u8]) {
-        let Some(blocked) = &mut self.blocked else { return };
+    /// Records that an owner has no data. `details` is the rest of its reply, after [`NOTHING`]. Returns the
+    /// position that follows [`YIELDED`].
+    fn note_registration<'r>(&mut self, share: &Share, details: &'r [u8]) -> Option<&'r [u8]> {
+        let blocked = self.blocked.as_mut()?;
         blocked.is_known_at(share.owner);
 
         let end = details.iter().position(|byte| *byte == b'\r').unwrap_or(details.len());
@@ -314,14 +324,18 @@ impl Attempt<'_> {
             blocked.rewrite(Arc::clone(&self.request));
         }
 
-        let timeout = details[..end].strip_suffix(YIELDED);
-        blocked.has_yielded |= timeout.is_some();
+        let mut words = details[..end].split(|byte| *byte == b' ');
+        let timeout = words.next()?;
+        blocked.has_yielded |= words.next().is_some();
+
         if !blocked.has_waited {
-            let ms = parse_integer(timeout.unwrap_or(&details[..end])).and_then(|ms| u64::try_from(ms).ok());
+            let ms = parse_integer(timeout).and_then(|ms| u64::try_from(ms).ok());
 
             // Measure from the arrival of the reply, so that the timeout never expires earlier here than on the owner.
             blocked.until = ms.and_then(|ms| self.peers.node.now().checked_add(Duration::from_millis(ms)));
         }
+
+        words.next()
     }
 
     fn has_waited(&self) -> bool {

@@ -173,6 +173,7 @@ fn try_or_wait(
     let has_yielded = node.yields_element(database, &state.promised);
 
     let mut only_registers = only_waits;
+    let mut surplus_at = None;
     if let Some(takes) = takes {
         // A key of another type does not wake a client. It may have been written after the key that did.
         let wanted = if command.docs.group == "list" { Kind::List } else { Kind::SortedSet };
@@ -190,6 +191,15 @@ fn try_or_wait(
                 return Ok(());
             }
             None => only_registers = true,
+        }
+
+        if has_yielded {
+            let age = node.blocking.age_of(requester);
+            let has_surplus = |key: &[u8]| {
+                let key = (database, Box::from(key));
+                state.promised.binary_search(&key.1).is_ok() && node.has_surplus(&key, age)
+            };
+            surplus_at = command::keys_of(command, args).position(has_surplus);
         }
     }
     if only_registers {
@@ -227,6 +237,9 @@ fn try_or_wait(
     out.extend_from_slice(ms.map_or_else(|| "-1".into(), |ms| ms.to_string()).as_bytes());
     if has_yielded {
         out.extend_from_slice(YIELDED);
+    }
+    if let Some(at) = surplus_at {
+        out.extend_from_slice(format!(" {at}").as_bytes());
     }
 
     out.extend_from_slice(b"\r\n");

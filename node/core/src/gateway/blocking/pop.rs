@@ -7,17 +7,20 @@
 //!
 //! The earlier keys are confirmed after the candidate was seen. Otherwise a producer could fill both meanwhile, and its
 //! less urgent element would be popped first. An owner's signal of the client's turn counts as having seen its key.
+//!
+//! If an earlier key has more elements than its older waiters will take, the client leaves the candidate and waits for them.
 
-use super::{Answer, Attempt, Question, Setback, Share};
+use super::{Answer, Attempt, Question, RETRY_INTERVAL, Setback, Share};
 use dcache_protocol::level::ONE_SERVER;
 use dcache_protocol::resp::parse::Args;
 
-/// The result of asking several owners.
-enum Found {
-    Reply(Vec<u8>),
-    /// The position of the first key with data.
-    Key(usize),
-    Nothing,
+/// The earliest positions that owners have reported in one pass.
+#[derive(Default)]
+struct Found {
+    /// The first key with data for this client.
+    key: Option<usize>,
+    /// The first key that will have data for it after older waiters.
+    surplus: Option<usize>,
 }
 
 impl Attempt<'_> {
@@ -34,26 +37,32 @@ impl Attempt<'_> {
             let asks_first_alone = signalled.is_empty() || signalled.contains(&shares[0].owner);
             let (first, others) = all.split_at(if asks_first_alone { 1 } else { all.len() });
 
-            let mut candidate = None;
+            let mut found = Found::default();
             for owners in [first, others] {
-                match self.find(owners, shares, args).await? {
-                    Found::Reply(reply) => return Ok(Some(reply)),
-                    Found::Key(place) => candidate = Some(candidate.map_or(place, |known| place.min(known))),
-                    Found::Nothing => {}
+                if let Some(reply) = self.find(owners, shares, args, &mut found).await? {
+                    return Ok(Some(reply));
                 }
             }
-            let Some(mut candidate) = candidate else { return Ok(None) };
+            let Some(mut candidate) = found.key else { return Ok(None) };
 
             let mut is_confirmed = !asks_first_alone && signalled.contains(&share_with(shares, candidate).owner);
             while !is_confirmed {
                 let owner = share_with(shares, candidate).owner;
                 let earlier = shares.iter().filter(|share| share.places[0] < candidate && share.owner != owner);
 
-                match self.find(&Vec::from_iter(earlier), shares, args).await? {
-                    Found::Reply(reply) => return Ok(Some(reply)),
-                    Found::Key(place) if place < candidate => candidate = place,
-                    Found::Key(_) | Found::Nothing => is_confirmed = true,
+                if let Some(reply) = self.find(&Vec::from_iter(earlier), shares, args, &mut found).await? {
+                    return Ok(Some(reply));
                 }
+                is_confirmed = found.key == Some(candidate);
+                candidate = found.key.unwrap_or(candidate);
+            }
+
+            // The candidate's owner has not registered the client, so nothing would wake it if the surplus vanished.
+            if found.surplus.is_some_and(|place| place < candidate)
+                && let Some(blocked) = &mut self.blocked
+            {
+                blocked.retry_at = Some(self.peers.node.now() + RETRY_INTERVAL);
+                return Ok(None);
             }
 
             if let Some(reply) = self.take(share_with(shares, candidate), candidate, args).await? {
@@ -65,8 +74,15 @@ impl Attempt<'_> {
         }
     }
 
-    /// Asks `owners` for their first key with data. The first key's owner pops, if no other node has an earlier key.
-    async fn find(&mut self, owners: &[&Share], shares: &[Share], args: Args<'_>) -> Result<Found, Setback> {
+    /// Asks `owners` for their first key with data, and adds their answers to `found`. The first key's owner pops if no
+    /// other node has an earlier key, and its reply is returned.
+    async fn find(
+        &mut self,
+        owners: &[&Share],
+        shares: &[Share],
+        args: Args<'_>,
+        found: &mut Found,
+    ) -> Result<Option<Vec<u8>>, Setback> {
         let command = self.peers.origin().command;
         let leading = shares[1].places[0];
         let questions = owners.iter().map(|share| {
@@ -75,16 +91,16 @@ impl Attempt<'_> {
         });
 
         // Only the first answer can hold an element, so no setback of another hides one.
-        let mut found = Found::Nothing;
         for answer in self.ask(questions.collect()).await {
-            match (answer?, &found) {
-                (Answer::Data(reply), _) => return Ok(Found::Reply(reply)),
-                (Answer::Ready(place), Found::Key(known)) if *known < place => {}
-                (Answer::Ready(place), _) => found = Found::Key(place),
-                (Answer::Empty, _) => {}
-            }
+            let (earliest, place) = match answer? {
+                Answer::Data(reply) => return Ok(Some(reply)),
+                Answer::Ready(place) => (&mut found.key, place),
+                Answer::Surplus(place) => (&mut found.surplus, place),
+                Answer::Empty => continue,
+            };
+            *earliest = Some(earliest.map_or(place, |known| known.min(place)));
         }
-        Ok(found)
+        Ok(None)
     }
 
     /// Pops from the key at `place`, if it is still the first of its owner that has data.
@@ -94,7 +110,7 @@ impl Attempt<'_> {
 
         match self.ask(vec![Question { share, request, takes: Some(at..at + 1), consumes: true }]).await.remove(0)? {
             Answer::Data(reply) => Ok(Some(reply)),
-            Answer::Ready(_) | Answer::Empty => Ok(None),
+            Answer::Ready(_) | Answer::Surplus(_) | Answer::Empty => Ok(None),
         }
     }
 

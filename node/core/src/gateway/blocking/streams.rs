@@ -46,7 +46,7 @@ impl Attempt<'_> {
         for (share, answer) in shares.iter().zip(self.ask(questions.collect()).await) {
             match answer {
                 Ok(Answer::Data(reply)) => found.push((*share, reply)),
-                Ok(Answer::Ready(_) | Answer::Empty) => {}
+                Ok(Answer::Ready(_) | Answer::Surplus(_) | Answer::Empty) => {}
                 Err(unknown @ Setback::Unknown(_)) => return Err(unknown),
                 Err(other) => setback = setback.or(Some(other)),
             }

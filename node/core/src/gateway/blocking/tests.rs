@@ -209,9 +209,11 @@ fn later_clients_cannot_take_reserved_elements() {
 
 #[test]
 fn pop_prefers_the_surplus_of_a_reserved_key() {
-    let [high, low] = [0, 1].map(|number| key_of(1, 3, number));
+    let high = key_of(1, 3, 0);
 
-    for at in [1, 2] {
+    for (at, owner_of_low) in [(1, 1), (2, 1), (1, 2), (2, 2), (2, 0)] {
+        let low = key_of(owner_of_low, 3, 1);
+
         for (items, expected) in [("a b", popped(&high, "b")), ("a", popped(&low, "c"))] {
             let cluster = Cluster::new(3);
             cluster.exchange_interests();
@@ -231,9 +233,28 @@ fn pop_prefers_the_surplus_of_a_reserved_key() {
             if reply.is_empty() {
                 reply = second.received();
             }
-            assert_eq!(reply, expected, "{items}, at node {at}");
+            assert_eq!(reply, expected, "{items}, at node {at}, with the later key on node {owner_of_low}");
         }
     }
+}
+
+#[test]
+fn pop_takes_later_key_if_the_surplus_vanishes() {
+    let (high, low) = (key_of(1, 3, 0), key_of(2, 3, 0));
+    let cluster = Cluster::new(3);
+    cluster.exchange_interests();
+
+    let mut first = waiting(&cluster, 0, &format!("BLMPOP 0 1 {high} LEFT COUNT 2"));
+    let mut pusher = cluster.client(1, ListenerKind::Gateway);
+    pusher.run(&format!("RPUSH {low} c"));
+    pusher.run(&format!("RPUSH {high} a b"));
+    let mut second = waiting(&cluster, 2, &format!("BLPOP {high} {low} 0"));
+
+    cluster.exchange_interests();
+    assert!(first.received().ends_with("*2|$1|a|$1|b|"));
+
+    fixture::pass(RETRY_INTERVAL);
+    assert_eq!(second.received(), popped(&low, "c"));
 }
 
 #[test]
