@@ -219,6 +219,32 @@ fn full_disk_fails_the_stop_but_keeps_files() {
 }
 
 #[test]
+fn nearly_full_disk_replaces_files_one_by_one() {
+    let lab = Lab::new(1);
+    let disk = Disk::of_size(&lab, "n1", "24m");
+    let keys = || (0..64).map(|number| format!("key:{number}"));
+
+    // The second save has room for about a third of the keys beside the first.
+    for letter in ["a", "b"] {
+        let mut node = disk.start(&lab, 0);
+        node.wait_until_ready();
+
+        let mut client = RespClient::connect(&node.gateway);
+        for key in keys() {
+            assert_eq!(client.request(&["SET", &key, &letter.repeat(256 << 10)]), "+OK\r\n");
+        }
+
+        send("TERM", node.process.id());
+        assert_eq!(node.process.wait(), 0, "{}", node.log());
+    }
+
+    let node = disk.start(&lab, 0);
+    node.wait_until_ready();
+    let mut client = RespClient::connect(&node.gateway);
+    assert!(keys().all(|key| client.request(&["GETRANGE", &key, "0", "0"]) == "$1\r\nb\r\n"));
+}
+
+#[test]
 fn full_disk_refuses_only_logged_writes() {
     let lab = Lab::new(1);
     let disk = Disk::of_size(&lab, "n1", "16m");

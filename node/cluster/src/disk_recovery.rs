@@ -13,7 +13,7 @@
 //! Without a complete file, the leader waits for every node that may have one, without a time limit. It then picks the
 //! newest file of any node, unless keys are saved only at shutdown: those are never loaded from an older file.
 //!
-//! A file into which a node has folded its write log is complete too, as far as the logged namespaces are concerned. Only
+//! A file together with its records in the write log is complete too, as far as the logged namespaces are concerned. Only
 //! the primary's has every write of an eventual namespace, so the leader waits for all up-to-date nodes before it chooses.
 //!
 //! The complete file of a lossy replica lacks keys that may be evicted, and has no log position. It is used only if no
@@ -75,7 +75,7 @@ pub struct StoredPartition {
     /// The processes of this node for which the file has every committed entry of the logged namespaces.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub logged_by: Vec<Incarnation>,
-    /// Whether the file is unreadable only until the node has added its write log to it.
+    /// Whether the file is unreadable only until the node has checked its write log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_folding: bool,
     /// The value of [`Configuration::clean`] when the file was started.

@@ -69,7 +69,7 @@ pub enum Rule {
     RepliesAwaitTheLog,
     /// In a strong namespace, that reply is held until the log is synced.
     StrongRepliesAwaitTheSync,
-    /// A partition file is published only after the write log is synced up to its offset.
+    /// A partition file is listed only after the write log is synced up to its offset.
     FilesAwaitTheLog,
     /// A segment of the write log is deleted only after the files that replace it are durable.
     SegmentsAwaitTheFiles,

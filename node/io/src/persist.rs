@@ -1,83 +1,66 @@
-//! Persistence: decides when partitions are written to this node's disk, and loads them after a restart.
+//! Persistence: decides when keys are saved to this node's store, and loads them after a restart.
 //!
 //! ```text
-//! `disk` thread:  a partition without a primary ─► load its file ─► serve it
-//!                 a replica of a served partition ─► load its file ─► catch up from the primary
-//!                 a changed partition whose file is too old ─► write a new file
-//! at shutdown:    write everything that must be persisted, after the node has stopped serving
+//! `disk` thread:  after a restart ─► seal the log (`sealing.rs`) ─► load partitions and replicas (`recovery.rs`)
+//!                 a partition is due (`schedule.rs`) ─► take a checkpoint (`checkpoint.rs`)
+//! `log` threads:  append to the write log, and sync it (`write_log.rs`)
+//! `recorder`:     commit flushes, and append invalidations (`recorder.rs`)
+//! at shutdown:    take the last checkpoint (`shutdown.rs`)
 //! ```
 //!
-//! Files are written in the background, and client requests never wait for them. `file.rs` defines the file format and
-//! `dir.rs` manages the files, through the trait in `disk.rs`. `saving.rs` in `dcache-replication` serializes a
-//! partition while it is taking writes. `recorder.rs` records flushes and invalidations. `retention.rs` decides when a
-//! file may be removed, and `split.rs` follows a split of the partitions. A file that cannot be read is never treated
-//! as missing; see `unreadable.rs`.
-//!
-//! A node with a write log (`write_log.rs`) or with Redis's save points writes its files in checkpoints
-//! (`checkpoint.rs`, or `write_log/bases.rs` in a cluster). Replies do wait for that log.
+//! `dcache-storage` has the files and their manifest. Requests wait only for the write log and the recorder.
+//! `retention.rs` decides when a saved state may be removed. A file that cannot be read is never treated as missing; see
+//! `unreadable.rs`.
 
 mod checkpoint;
 mod damaged;
-pub mod dir;
 mod dump;
-mod empty;
-pub(crate) mod file;
 #[cfg(test)]
 mod fixture;
-mod flushed;
-mod invalidation_log;
-mod key;
-mod last;
-mod overlay;
-mod reading;
+mod migration;
+mod pacing;
 mod recorder;
+mod recovery;
+mod report;
 mod retention;
 mod rules;
-pub(crate) mod seal;
+mod schedule;
+mod sealing;
+mod shutdown;
 pub mod snapshot;
-mod split;
 mod standalone;
 mod stopped;
 mod unreadable;
 mod write_log;
-mod writing;
 
-pub use key::KeySource;
 pub use recorder::run_recorder;
 pub use standalone::recover_standalone;
 pub use stopped::StoppedNode;
-pub use write_log::manifest::stored_chain;
 pub use write_log::{run_log, run_log_sync};
 
-use checkpoint::UnsavedFlushes;
-use damaged::DamagedFile;
 use dcache_base::disk::{Disk, LocalDisk};
-use dcache_cluster::disk_recovery::{FileState, StoredPartition};
 use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_core::Node;
+use dcache_protocol::PartitionId;
 use dcache_protocol::control::DiskStats;
-use dcache_protocol::level::SAFE_DEFAULTS;
-use dcache_protocol::{LEVEL, NodeId, PartitionId};
 use dcache_replication::FoundFile;
-use dir::StoreDir;
-use empty::EmptyRecords;
-use file::{FileHead, FileSummary};
-use invalidation_log::InvalidationLog;
-use last::{Last, LastPartition};
+use dcache_storage::directory::Owners;
+use dcache_storage::invalidation_log::InvalidationLog;
+use dcache_storage::manifest::Manifest;
+use dcache_storage::{Directory, KeySource};
 use parking_lot::Mutex;
 use recorder::{Recorder, StoreHook};
 use rules::DiskRules;
-use standalone::UnservedList;
-use std::collections::BTreeMap;
+use schedule::WrittenFiles;
+use sealing::Sealing;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use unreadable::Unlocked;
 use write_log::LogWriter;
-use writing::WrittenFiles;
 
 /// Poll interval of the disk thread.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -98,12 +81,11 @@ pub struct Store {
     core: Arc<Node>,
     disk: Arc<dyn Disk>,
     data_dir: PathBuf,
-    dir: StoreDir,
-    empty: EmptyRecords,
+    dir: Directory,
     invalidations: InvalidationLog,
     recorder: Recorder,
     log: LogWriter,
-    unsaved_flushes: UnsavedFlushes,
+    sealing: Sealing,
     /// The reason why the data key, or a file that all partitions need, could not be read at startup. No partitions are
     /// then loaded or written.
     locked: Option<String>,
@@ -121,15 +103,14 @@ pub struct Store {
     was_standalone: AtomicBool,
     /// Set if a standalone node found files although persistence has been off since it started.
     is_load_only: AtomicBool,
-    /// Whether the last attempt to renumber the files after a split has failed.
-    is_split_failing: AtomicBool,
+    /// Whether the last attempt to delete the garbage has failed.
+    is_sweep_failing: AtomicBool,
     /// Whether the last attempt to write the files that were due has failed.
     is_save_failing: AtomicBool,
-    unserved: UnservedList,
+    /// Whether the disk may still list entries of a standalone node as final that no longer are in memory.
+    has_uncommitted_marks: AtomicBool,
     /// Held while a partition file is written.
     writing: Mutex<WrittenFiles>,
-    /// The corrupt files whose keys may still turn out to be lost.
-    damaged: Mutex<Vec<DamagedFile>>,
     counts: DiskCounts,
 }
 
@@ -145,13 +126,18 @@ struct DiskCounts {
 }
 
 impl Store {
-    /// Opens the store in `data_dir`. `owner` is the cluster ID, or the node ID of a standalone node; files with
-    /// another owner are set aside. With `keys`, files that are unencrypted are encrypted.
-    pub fn open(core: Arc<Node>, data_dir: &Path, owner: NodeId, keys: &[KeySource]) -> io::Result<Arc<Store>> {
-        let store = Store::open_on(Arc::new(LocalDisk), core, data_dir, owner, keys)?;
+    /// Opens the store in `data_dir`. Files that belong to none of `owners` are set aside. With `keys`, files that are
+    /// unencrypted are encrypted.
+    pub fn open(core: Arc<Node>, data_dir: &Path, owners: Owners, keys: &[KeySource]) -> io::Result<Arc<Store>> {
+        let store = Store::open_on(Arc::new(LocalDisk), core, data_dir, owners, keys)?;
 
         // Saves would replace only some files, and none while persistence is off.
-        store.dir.encrypt_all();
+        if store.dir.key().is_some() {
+            if store.dir.manifest(|manifest| manifest.entries.values().all(|entry| entry.fault.is_none())) {
+                store.dir.collect_garbage()?;
+            }
+            store.dir.encrypt_all();
+        }
         Ok(store)
     }
 
@@ -160,63 +146,25 @@ impl Store {
         disk: Arc<dyn Disk>,
         core: Arc<Node>,
         data_dir: &Path,
-        owner: NodeId,
+        owners: Owners,
         keys: &[KeySource],
     ) -> io::Result<Arc<Store>> {
-        let owners = [owner, core.config().id];
-        let dir = StoreDir::open(disk.clone(), data_dir, |head| owners.contains(&head.cluster) && head.level <= LEVEL)?;
-        retention::keep_standalone_files(&dir, owner, owner != core.config().id)?;
-
-        let empty = EmptyRecords::new(disk.clone(), data_dir);
-        let unlocked = unreadable::unlock(&disk, data_dir, &dir, &empty, keys);
+        let dir = Directory::open(disk.clone(), data_dir, owners);
+        let unlocked = unreadable::unlock(&disk, data_dir, &dir, keys);
         let locked = unlocked.as_ref().err().cloned();
         let Unlocked { key, invalidations: records } = unlocked.unwrap_or_default();
-        let invalidations = InvalidationLog::new(disk.clone(), data_dir, key.clone());
 
-        if let Some(why) = &locked {
-            tracing::error!(
-                "cannot open the persisted data: {why}; the files are kept, and no keys are loaded or saved"
-            );
-            core.invalidator().set_invalidation_log_unreadable();
-        } else {
-            if records.is_some_and(|records| {
-                core.invalidator().load_persisted_invalidations(records.iter().map(Vec::as_slice))
-            }) {
-                core.invalidator().set_invalidations_persisted(true);
-                invalidations.begin(|| core.invalidator().encode_all_invalidations())?;
-            }
-
-            // A replica loads no file that it shares with other partitions, because it would have to read all of it.
-            let is_own = |head: &FileHead| dir.partitions().is_none_or(|count| count == head.partitions);
-            let is_replicated = |known: &FileSummary| known.position.seq > 0 && known.head.chain.is_none();
-            let logged = dir.files().into_values().filter(|known| is_replicated(known) && is_own(&known.head));
-            core.replicator().await_files(logged.map(|FileSummary { head, .. }| {
-                (head.partition, FoundFile { partitions: head.partitions, generation: head.generation })
-            }));
-
-            // Advance the clock so that new invalidations are newer than every entry in the files.
-            for known in dir.files().values() {
-                core.invalidator().advance_invalidation_clock(known.head.logical_time);
-            }
-        }
-
-        // New records must follow every file.
-        core.replication().write_log.resume_at(dir.files().values().map(FileSummary::log_offset).max().unwrap_or(0));
-        if let Some(manifest) = dir.manifest().filter(|manifest| manifest.is_live) {
-            core.replication().write_log.note_checkpoint(manifest.epoch);
-        }
-
+        let damaged = dir.manifest(|manifest| manifest.entries.values().filter(|it| it.damage().is_some()).count());
         let store = Arc::new(Store {
             core,
+            invalidations: InvalidationLog::new(disk.clone(), data_dir, key.clone()),
             disk,
             data_dir: data_dir.into(),
-            counts: DiskCounts { errors: AtomicU64::new(dir.damaged().len() as u64), ..DiskCounts::default() },
+            counts: DiskCounts { errors: AtomicU64::new(damaged as u64), ..DiskCounts::default() },
             key_sum: key.as_ref().map_or(0, |key| crc32fast::hash(key.name().as_bytes())),
-            unsaved_flushes: UnsavedFlushes::from_manifest(dir.manifest()),
-            log: LogWriter::new(dir.manifest().as_ref()),
+            sealing: dir.manifest(Sealing::new),
             dir: dir.with_key(key),
-            empty,
-            invalidations,
+            log: LogWriter::default(),
             recorder: Recorder::default(),
             locked,
             is_unlockable: AtomicBool::new(false),
@@ -225,88 +173,63 @@ impl Store {
             is_ending: AtomicBool::new(false),
             was_standalone: AtomicBool::new(false),
             is_load_only: AtomicBool::new(false),
-            is_split_failing: AtomicBool::new(false),
+            is_sweep_failing: AtomicBool::new(false),
             is_save_failing: AtomicBool::new(false),
-            unserved: UnservedList::default(),
+            has_uncommitted_marks: AtomicBool::new(false),
             writing: Mutex::default(),
-            damaged: Mutex::default(),
         });
+
+        if let Some(cluster) = owners.cluster {
+            store.release_standalone_files(cluster)?;
+        }
+
+        match &store.locked {
+            Some(why) => {
+                tracing::error!(
+                    "cannot open the persisted data: {why}; the files are kept, and no keys are loaded or saved"
+                );
+                store.core.invalidator().set_invalidation_log_unreadable();
+            }
+            None => store.announce_saved_state(records)?,
+        }
 
         store.core.replication().keep(Box::new(StoreHook(Arc::downgrade(&store))));
         Ok(store)
     }
 
-    /// Returns the state of each partition's file, by the numbers that the directory uses.
-    fn stored(&self) -> Vec<StoredPartition> {
-        let mut stored = self.intact();
-        let unreadable = self.unreadable_partitions();
-        stored.retain(|file| !unreadable.contains(&file.partition));
+    /// Passes the saved invalidations and the states that replicas can resume from to the node.
+    fn announce_saved_state(&self, invalidations: Option<Vec<Vec<u8>>>) -> io::Result<()> {
+        let invalidator = self.core.invalidator();
 
-        let is_fold_running = self.awaits_fold() && self.unreadable().is_none();
-        for (partitions, state) in [(unreadable, FileState::Unreadable), (self.dir.damaged(), FileState::Damaged)] {
-            let is_folding = is_fold_running && state == FileState::Unreadable;
-            let entry = StoredPartition { is_empty: true, state, is_folding, ..StoredPartition::default() };
-
-            stored.extend(partitions.into_iter().map(|partition| StoredPartition { partition, ..entry.clone() }));
+        if invalidations.is_some_and(|it| invalidator.load_persisted_invalidations(it.iter().map(Vec::as_slice))) {
+            invalidator.set_invalidations_persisted(true);
+            self.invalidations.begin(|| invalidator.encode_all_invalidations())?;
         }
-        stored
-    }
 
-    /// Returns the files that have a valid header and footer, and the partitions that were empty at shutdown.
-    fn intact(&self) -> Vec<StoredPartition> {
-        let now_ms = self.unix_ms();
-        let last = self.dir.last();
-        let mut stored: BTreeMap<PartitionId, StoredPartition> = self
-            .dir
-            .files()
-            .into_values()
-            .map(|known| {
-                let is_partly_flushed = !self.dir.flushed(known.head.partition).is_empty();
-                let file = StoredPartition {
-                    partition: known.head.partition,
-                    generation: known.head.generation,
-                    term: known.position.term,
-                    seq: known.position.seq,
-                    written_by: known.head.written_by,
-                    is_final: known.head.is_final && !is_partly_flushed,
-                    is_partly_flushed,
-                    is_empty: false,
-                    age_ms: now_ms.saturating_sub(known.head.written_unix_ms),
-                    state: FileState::Intact,
-                    logged_by: known.head.log.map(|link| link.complete_for).unwrap_or_default(),
-                    is_folding: false,
-                    copy_of: known.head.copy_of,
-                    is_of_earlier_release: known.head.level < SAFE_DEFAULTS,
-                };
-                (file.partition, file)
-            })
-            .collect();
+        let entries = self.dir.manifest(|manifest| manifest.entries.clone());
+        let mut files = Vec::new();
 
-        for (last, entry) in last.iter().flat_map(Last::entries) {
-            let LastPartition { partition, generation, term, seq, is_empty } = *entry;
-            let is_as_then = |file: &StoredPartition| (file.generation, file.term, file.seq) == (generation, term, seq);
-            if stored.get(&partition).map_or(is_empty, |file| !is_empty && !file.is_partly_flushed && is_as_then(file))
+        for (slots, entry) in entries.iter().filter(|(_, entry)| !entry.was_empty && entry.damage().is_none()) {
+            let head = &entry.head;
+
+            // New invalidations must be newer than every saved key.
+            if entry.file.is_some() || entry.link.is_some() || !entry.tails.is_empty() {
+                invalidator.advance_invalidation_clock(head.logical_time);
+            }
+
+            // A replica loads no file that it shares with other partitions, because it would have to read all of it.
+            let is_replicated = head.chain.is_none() && (entry.position.seq > 0 || entry.link.is_some());
+            if is_replicated
+                && entry.fault.is_none()
+                && head.partitions > 0
+                && head.partition.slots(head.partitions) == slots
             {
-                let file = StoredPartition {
-                    partition,
-                    generation,
-                    term,
-                    seq,
-                    written_by: last.written_by,
-                    is_final: true,
-                    is_empty,
-                    age_ms: now_ms.saturating_sub(last.written_unix_ms),
-                    state: FileState::Intact,
-                    is_partly_flushed: false,
-                    copy_of: stored.get(&partition).and_then(|file| file.copy_of),
-                    is_of_earlier_release: stored.get(&partition).is_some_and(|file| file.is_of_earlier_release),
-                    logged_by: stored.remove(&partition).map(|file| file.logged_by).unwrap_or_default(),
-                    is_folding: false,
-                };
-                stored.insert(partition, file);
+                files.push((head.partition, FoundFile { partitions: head.partitions, generation: head.generation }));
             }
         }
-        stored.into_values().collect()
+
+        self.core.replicator().await_files(files.into_iter());
+        Ok(())
     }
 
     /// Runs one iteration of the disk thread: loads, writes and removes the files that are due.
@@ -320,7 +243,7 @@ impl Store {
         }
 
         let mut command = None;
-        if self.is_registered(metadata) && self.follow_split(metadata).is_ok() && self.fold_log(metadata) {
+        if self.is_registered(metadata) && self.follow_metadata(metadata).is_ok() && self.seal_log(metadata) {
             self.drop_if_turned_off(metadata);
             self.return_due(metadata);
             self.read_due(metadata);
@@ -340,6 +263,25 @@ impl Store {
         }
         self.sweep();
         command
+    }
+
+    /// Fails unless the saved states belong to the partitions of `metadata`.
+    fn follow_metadata(&self, metadata: &Metadata) -> io::Result<()> {
+        self.place_earlier_entries(metadata);
+        if let Some(cluster) = metadata.cluster_id {
+            self.release_standalone_files(cluster)?;
+        }
+
+        // A standalone node has no use for the damaged files of a cluster.
+        let fits = |manifest: &Manifest| manifest.entries.fits(metadata.partitions);
+        if !metadata.is_formed() && !self.dir.manifest(fits) {
+            self.dir.update(|manifest, _| manifest.entries.retain(|entry| entry.head.cluster == self.core.config().id));
+        }
+
+        match self.dir.manifest(fits) {
+            true => Ok(()),
+            false => Err(io::Error::other("the saved keys are from after a split that this node does not know")),
+        }
     }
 
     /// Returns whether this process's registration is committed. Until then, the metadata may be stale and cannot
@@ -392,13 +334,15 @@ impl Store {
 
     /// Returns statistics on the partition files and on disk I/O.
     pub fn stats(&self) -> DiskStats {
-        let files = self.dir.files();
         let now_ms = self.unix_ms();
-        let oldest = files.values().map(|known| known.head.written_unix_ms).min();
+        let (times_ms, bytes) = self.dir.manifest(|manifest| {
+            let with_file = manifest.entries.values().filter(|entry| entry.file.is_some() && entry.fault.is_none());
+            (Vec::from_iter(with_file.map(|entry| entry.head.written_unix_ms)), manifest.file_bytes())
+        });
         DiskStats {
-            partitions: files.len() as u64,
-            bytes: files.values().map(|known| known.bytes).sum(),
-            oldest_ms: oldest.map_or(0, |oldest| now_ms.saturating_sub(oldest)),
+            partitions: times_ms.len() as u64,
+            bytes,
+            oldest_ms: times_ms.iter().min().map_or(0, |oldest| now_ms.saturating_sub(*oldest)),
             partitions_read: self.counts.partitions_read.load(Relaxed),
             bytes_read: self.counts.bytes_read.load(Relaxed),
             bytes_written: self.counts.bytes_written.load(Relaxed),
@@ -418,11 +362,22 @@ impl Store {
         DiskRules::of(metadata).map(|rules| DiskRules { sum: rules.sum ^ self.key_sum, ..rules })
     }
 
-    /// Completes pending removals and writes of the recorder, including those that failed earlier.
+    /// Completes the recorder's work, including what has failed earlier, and deletes the garbage.
     fn sweep(&self) {
         self.record_pending();
-        if let Err(error) = self.dir.sweep() {
-            tracing::warn!("cannot remove discarded partition files: {error}");
+
+        // An operator may need the unlisted files to repair a store that cannot be loaded.
+        if !self.awaits_seal() {
+            self.collect_garbage();
+        }
+    }
+
+    fn collect_garbage(&self) {
+        let result = self.dir.collect_garbage();
+        let was_failing = self.is_sweep_failing.swap(result.is_err(), Relaxed);
+
+        if let Some(error) = result.err().filter(|_| !was_failing) {
+            tracing::warn!("cannot delete the files that are no longer needed: {error}; retrying");
         }
     }
 
@@ -458,16 +413,28 @@ impl Store {
         self.invalidations.sync();
     }
 
-    /// Runs `run` on up to `count` threads in parallel, limited by the number of CPUs and `THREADS_MAX`.
-    fn in_parallel(&self, count: usize, run: impl Fn() + Sync) {
-        if self.disk.is_simulated() {
-            return run();
+    /// Returns the number of threads that [`Store::in_parallel`] uses.
+    fn threads(&self) -> usize {
+        match self.disk.is_simulated() {
+            true => 1,
+            false => std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX),
         }
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        std::thread::scope(|scope| {
-            for _ in 0..count.min(cores).min(THREADS_MAX) {
-                scope.spawn(&run);
+    }
+
+    /// Calls `run` with each of `items`, on several threads.
+    fn in_parallel<T: Sync>(&self, items: &[T], run: impl Fn(&T) + Sync) {
+        let next = AtomicUsize::new(0);
+        let work = || {
+            while let Some(item) = items.get(next.fetch_add(1, Relaxed)) {
+                run(item);
             }
+        };
+
+        std::thread::scope(|scope| {
+            for _ in 1..self.threads().min(items.len()) {
+                scope.spawn(work);
+            }
+            work();
         });
     }
 }

@@ -17,6 +17,12 @@ pub const SLOTS: u16 = 16384;
 pub struct Slot(u16);
 
 impl Slot {
+    /// The lowest slot.
+    pub const FIRST: Slot = Slot(0);
+
+    /// The highest slot.
+    pub const LAST: Slot = Slot(SLOTS - 1);
+
     /// Returns the slot with this number, or `None` if `number` is not below [`SLOTS`].
     pub fn new(number: u16) -> Option<Slot> {
         (number < SLOTS).then_some(Slot(number))

@@ -177,7 +177,7 @@ impl<'a> Loader<'a> {
     }
 
     /// Applies a record of a round, unless its undo could bring back a key that must not be loaded.
-    fn load_record(&self, record: &[u8]) {
+    pub fn load_record(&self, record: &[u8]) {
         let Applier { view, partition, .. } = self.applier;
         let undo = round_records::undo_effect(record).and_then(effect::decode_tagged);
 

@@ -18,7 +18,7 @@
 use super::apply::CHUNK_BYTES;
 use super::barrier::{Barrier, BarrierState};
 use super::round_records::RoundRecords;
-use super::write_log::{Base, PendingBase, Start};
+use super::write_log::PendingBase;
 use super::{NOTHING, Partition, Replication, Replicator, SAVED, SAVED_WHILE_RUNNING, effect, walk};
 use bytes::Bytes;
 use dcache_cluster::metadata::Metadata;
@@ -39,11 +39,6 @@ const TAPPED_BYTES: usize = size_of::<Bytes>() + 32;
 
 /// The ID of the next save. IDs are never reused, so an abandoned save cannot take another one's changes.
 static NEXT_SAVE: AtomicU64 = AtomicU64::new(0);
-
-/// Returns the ID for a new save.
-pub(super) fn next_save() -> u64 {
-    NEXT_SAVE.fetch_add(1, Relaxed)
-}
 
 /// A function that selects a position of a replica's log, or returns `None` if the replica's data does not qualify.
 type PositionOf = fn(&Replica) -> Option<Position>;
@@ -96,9 +91,7 @@ pub struct Saving {
 /// The additional state of a save that starts a stream of the write log.
 #[derive(Debug)]
 struct BaseSave {
-    /// The invalidation time of the file.
-    logical_time: u64,
-    /// A later time up to which all invalidations were applied to the store, or else 0.
+    /// A time after the file's up to which all invalidations were applied to the store, or else 0.
     valid_at: u64,
     /// Set by the last step.
     pending: Option<PendingBase>,
@@ -143,17 +136,12 @@ pub enum Omissions {
 }
 
 impl Saving {
-    /// Returns the ID by which the write log refers to this save.
-    pub fn id(&self) -> u64 {
-        self.id
-    }
-
     /// Returns the partition's generation when the save began.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Returns the start record of a complete save that was begun with [`Replicator::begin_base`].
+    /// Returns the base of a complete save that was begun with [`Replicator::begin_base`].
     pub fn pending_base(&self) -> Option<PendingBase> {
         self.as_base.as_ref()?.pending
     }
@@ -320,7 +308,7 @@ impl Replicator<'_> {
         let valid_at = if logical_time < settled { settled } else { 0 };
         let saving = self.begin_save(number, false, self.saved_while_running(number), applied_even_if_lossy)?;
 
-        Some(Saving { as_base: Some(BaseSave { logical_time, valid_at, pending: None }), ..saving })
+        Some(Saving { as_base: Some(BaseSave { valid_at, pending: None }), ..saving })
     }
 
     /// Returns whether a partition has accepted no write since it was loaded from a complete file.
@@ -358,7 +346,7 @@ impl Replicator<'_> {
 
         self.position_of(&view.metadata, number, position_of)?;
         let partition = self.replication.of(number)?;
-        let id = next_save();
+        let id = NEXT_SAVE.fetch_add(1, Relaxed);
         if !is_final {
             partition.open_tap(self.engine, id);
         }
@@ -496,11 +484,7 @@ impl Replicator<'_> {
         };
 
         if let Some(base) = saving.as_base.as_mut().filter(|_| is_last) {
-            let Saving { id: save, generation, .. } = *saving;
-            let logical_time = base.logical_time;
-
-            let start = Start { save, base: Base::Saved, generation, position, logical_time, is_lossy: false };
-            base.pending = Some(self.start_stream(partition, &mut state, start));
+            base.pending = Some(self.start_stream(partition, &mut state, position, false));
         }
 
         let rounds = if is_last { state.rounds.after(&changes) } else { RoundRecords::default() };

@@ -11,33 +11,34 @@
 //! all namespaces that are saved periodically, so that the save ends at one point in time.
 //!
 //! The effects of an atomic request are marked as one mini-transaction (`write_log/mini_transaction.rs`). The
-//! persistence layer stores the stream, and `write_log/replay.rs` applies it after a restart.
+//! persistence layer stores the stream. After a restart, `write_log/survey.rs` finds the records that count, and
+//! `write_log/replay.rs` applies them.
 //!
-//! A cluster member also logs its replicas (`write_log/member.rs`). Its partitions are recovered separately, so it
-//! first appends the log to their files (`write_log/fold.rs`).
+//! A cluster member also logs its replicas (`write_log/member.rs`).
 
-mod fold;
+mod earlier;
 mod member;
 pub mod mini_transaction;
 mod record;
 mod replay;
+mod survey;
+#[cfg(test)]
+mod tests;
 mod waits;
 
-pub use fold::{FileOrigin, StreamSurvey, Tail};
+pub use earlier::{EarlierBase, EarlierStarts, FileOrigin};
 pub use member::PendingBase;
 pub(super) use member::{LogEnd, Logging, Stream};
-pub(super) use record::{Base, Start};
-pub use replay::{Renewals, Replay, Survey};
+pub use replay::{Renewals, Replay, Wanted};
+pub use survey::{Link, Survey, Surveyed, Tail};
 pub use waits::Durability;
 pub(super) use waits::LOG;
 
 use super::effect::Effect;
 use super::prefetch::prefetch_bytes;
 use super::{LOGGED, NOTHING, Partition, Replication, Replicator, SAVED_WHILE_RUNNING, SYNCED};
-use dcache_cluster::metadata::Metadata;
 use dcache_engine::{Cause, NamespaceId, Tags};
 use dcache_protocol::Epoch;
-use dcache_protocol::namespace::PINNED;
 use dcache_state::clients::Wake;
 use dcache_state::view::View;
 use member::Streams;
@@ -192,13 +193,6 @@ impl WriteLog {
 
         buffer.start = batch.end();
         buffer.logical_time = 0;
-    }
-
-    /// Continues the log that an earlier process has written up to `offset`. No partition may be served yet.
-    pub fn resume_at(&self, offset: u64) {
-        *self.buffer.lock() = Buffer { start: offset, ..Buffer::default() };
-        self.end.store(offset, Release);
-        self.advance(Durability::Synced, offset);
     }
 
     /// Records that memory has changed in a way that the log does not show.
@@ -415,9 +409,4 @@ impl Replicator<'_> {
             }
         }
     }
-}
-
-/// Returns whether the logged `effect` applies to the files of the `checkpoint`.
-fn continues_files(metadata: &Metadata, checkpoint: Epoch, effect: Effect<'_>) -> bool {
-    effect.place().is_none_or(|(database, _, key)| metadata.log_history.continues(checkpoint, database & !PINNED, key))
 }

@@ -27,9 +27,10 @@ use dcache_base::error::ConfigError;
 pub use dcache_cluster::disk_recovery::RECOVERY_DELAY;
 
 pub use config::{CheckReport, Config, StartOptions, TlsOptions, check};
-pub use dcache_node_io::persist::{KeySource, snapshot};
+pub use dcache_node_io::persist::snapshot;
 pub use dcache_node_io::sys::os::holder_of;
 pub use dcache_node_io::sys::sockets::is_address_free;
+pub use dcache_storage::KeySource;
 pub use http::{HttpRoute, control_routes};
 pub use startup::{Hooks, ImportRequest, KeyFilter, run};
 pub use stopped::SavedKeys;

@@ -250,10 +250,9 @@ fn serve(
 
     redis::prepare_core(&config, &core);
 
-    let owner = identity.state.cluster.as_ref().map_or(me.id, |cluster| cluster.cluster_id);
-    let store = Store::open(core.clone(), &config.data_dir, owner, &config.persist_keys)
+    let store = Store::open(core.clone(), &config.data_dir, identity.owners(), &config.persist_keys)
         .context("cannot open the persisted data")?;
-    persist::recover_standalone(&store, &mut metadata, identity.before);
+    persist::recover_standalone(&store, &mut metadata);
     let metadata = Arc::new(metadata);
     core.publish(metadata.clone(), None);
 

@@ -137,7 +137,7 @@ fn stop_reports_a_failed_save() {
     ok(&home, "cluster stop");
     ok(&home, "cluster start");
 
-    std::fs::create_dir(home.path().join("data/dcache/local/unsaved/n1/store/00000.tmp")).unwrap();
+    dcache_harness::store::obstruct_commits(&home.path().join("data/dcache/local/unsaved/n1/store"));
     ok(&home, "set k new");
     let stopped = home.run(&["cluster", "stop"]);
 

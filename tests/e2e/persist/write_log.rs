@@ -286,7 +286,7 @@ fn damaged_log_waits_for_the_operator() {
     node.ok(&home, &["node", "discard-files", "n1", "--confirm", "n1", "--yes"]);
 
     assert_eq!(connect(&node).request(&["LINDEX", "list", "0"]), "$5\r\nfirst\r\n");
-    assert!(home.path().join("data/kept/first/log.json").exists());
+    assert!(home.path().join("data/kept/first/manifest.1").exists());
 }
 
 #[test]

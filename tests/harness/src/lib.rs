@@ -15,6 +15,7 @@ pub mod load;
 pub mod loss;
 pub mod memcached;
 pub mod resp;
+pub mod store;
 pub mod tls;
 pub mod transfers;
 

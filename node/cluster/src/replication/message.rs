@@ -8,7 +8,7 @@ use bytes::Bytes;
 pub type EffectBytes = Bytes;
 
 /// The position of an entry in the log. Two logs that share a position are identical up to it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Position {
     /// The term of the primary that wrote the entry.
     pub term: u64,

@@ -123,7 +123,7 @@ fn log_follows_a_namespace_change_before_reclassification() {
     let log = &node.replication().write_log;
     log.waive();
     for held in node.replicator().savable() {
-        let base = node.replicator().adopt_file(held.partition, 0, Default::default()).expect("the node holds it");
+        let base = node.replicator().adopt_state(held.partition, Default::default()).expect("the node holds it");
         node.replicator().confirm_base(base);
     }
 

@@ -258,7 +258,7 @@ fn failing_log_holds_only_logged_deletions() {
     let replication = node.replication();
     replication.write_log.waive();
     for held in node.replicator().savable() {
-        let base = node.replicator().adopt_file(held.partition, 0, Default::default()).expect("the node holds it");
+        let base = node.replicator().adopt_state(held.partition, Default::default()).expect("the node holds it");
         node.replicator().confirm_base(base);
     }
 

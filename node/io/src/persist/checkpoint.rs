@@ -1,454 +1,584 @@
-//! Checkpoints: the saves of a standalone node that recovers to one point in time.
-//!
-//! Each partition file is as of its own moment. The write log has the changes since the checkpoint began, and brings all
-//! files to the same one.
+//! The checkpoint, which is the only way in which keys reach a partition file.
 //!
 //! ```text
-//! the log is live:  new segment ─► for each batch: write files, sync them and the log, rename them ─► manifest
-//! otherwise:        new chain ───► stage all files ─► sync the log ─► manifest ─► rename the files
+//! for each batch:  write files ─► sync them ─► sync the log ─► list them in the manifest ─► commit ─► delete the garbage
 //! ```
 //!
-//! The second kind starts the log, or repairs it. It also serves Redis's `save`, for which the log covers only the
-//! checkpoint itself. Only the partitions that have changed are written.
-
-mod flushes;
-
-pub(super) use flushes::UnsavedFlushes;
+//! Each file is as of its own moment. A chain of the write log has the changes since, and brings all files to the same
+//! one. If the checkpoint begins that chain, no file is of use without it, so all are listed by a single commit at the end.
+//!
+//! `schedule.rs` and `shutdown.rs` decide when a checkpoint runs, and which partitions it saves.
 
 use super::Store;
-use super::dir::checkpoint::{FinishedFile, NewFile, Publication, sync_together};
-use super::file::{FileHead, FileSummary};
+use super::pacing::Pacer;
 use super::rules::DiskRules;
-use super::write_log::manifest::Manifest;
-use super::write_log::pacing::Pacer;
-use super::write_log::segment::SegmentId;
-use super::writing::{SMALL_RESERVE, WrittenFiles};
+use super::schedule::WrittenFiles;
+use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::Position;
-use dcache_protocol::{Epoch, PartitionId};
-use dcache_replication::saving::Savable;
-use dcache_replication::write_log::Durability;
-use std::collections::BTreeMap;
+use dcache_protocol::{Epoch, PartitionId, Persist};
+use dcache_replication::saving::{Savable, Saving, SavingStep};
+use dcache_replication::write_log::{Link, PendingBase};
+use dcache_storage::ALL_SLOTS;
+use dcache_storage::directory::{Draft, Outdatings, Ticket, UnsyncedFile};
+use dcache_storage::file::{FileHead, LogLink};
+use dcache_storage::manifest::{Chain, Entry, Manifest};
+use dcache_storage::segment::SegmentId;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-/// Combined size of the log and the files below which the log gets no checkpoint. Even small files are costly to replace.
-const STORE_BYTES_MIN: u64 = 128 << 20;
+/// Maximum number of files that are synced together, which takes the disk far fewer commits than one at a time.
+const BATCH_FILES_MAX: usize = 64;
 
-/// The lowest possible result of [`Store::log_bytes_max`].
-const LOG_BYTES_MIN: u64 = STORE_BYTES_MIN / 2;
+/// Size at which a batch ends early, because the disk must hold both the old and the new files of a batch.
+const BATCH_BYTES: u64 = 64 << 20;
 
-/// Number of files that are written before they are synced together, which takes the disk far fewer commits.
-pub(super) const FILES_PER_SYNC: usize = 64;
+/// Write rate limit of a checkpoint that no log is waiting for, in bytes per second.
+const RATE: u64 = 64 << 20;
 
-/// Number of attempts to write one partition.
-const ATTEMPTS_MAX: usize = 3;
+/// Poll interval while a save waits for open requests.
+const BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The occasion of a checkpoint.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Occasion {
-    /// Whether the node has stopped serving.
-    pub is_final: bool,
-    pub deadline: Option<Instant>,
+/// Free space, in bytes, that is left for the node's small files if it has no metadata log to append to.
+const SMALL_RESERVE: u64 = 1 << 20;
+
+/// Free space, in bytes, that a cluster member's write log and its files leave for the metadata log.
+pub(super) const METADATA_RESERVE: u64 = 64 << 20;
+
+/// The relation of a checkpoint to the write log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// No log continues the files, so each is of use by itself.
+    Unlogged,
+    /// The live chain with this ID continues the files, and keeps its segments.
+    Bases(u64),
+    /// The live chain continues the files, and its earlier segments are deleted at the end.
+    Rotation,
+    /// A new chain continues the files, and is live afterwards.
+    Start,
+    /// A new chain continues the files, and ends with the checkpoint.
+    Window,
 }
 
-/// A checkpoint in progress.
-struct Checkpoint<'a> {
+/// A checkpoint in progress. If it is dropped unfinished, a restart recovers at least what it would have before.
+pub(super) struct Checkpoint<'a> {
     store: &'a Store,
     metadata: &'a Metadata,
     rules: &'a DiskRules,
-    occasion: Occasion,
-    publication: Publication,
-    /// The value of [`super::dir::StoreDir::epoch`] at the start.
-    epoch: u64,
-    /// The epoch of the node's view at the start.
+    written: &'a mut WrittenFiles,
+    kind: Kind,
+    /// Set at shutdown, when the node has stopped serving, to the time at which saving must end.
+    final_until: Option<Instant>,
+    /// The first segment that the files need.
+    first: Option<SegmentId>,
+    /// The state of the discards and the epoch of the node's view at the start.
+    ticket: Ticket,
     view_epoch: Epoch,
-    /// The first segment that replay needs afterwards.
-    first: SegmentId,
-    logical_time: u64,
+    pacer: Option<Pacer<'a>>,
+    /// The partitions that have been saved, and those of them that the manifest does not list yet.
+    saved: BTreeSet<PartitionId>,
+    staged: Vec<Staged>,
+    is_finished: bool,
 }
 
-impl Store {
-    /// Returns whether the node saves by checkpoints, instead of one partition at a time.
-    pub(super) fn uses_checkpoints(&self, metadata: &Metadata) -> bool {
-        let is_all_served = || metadata.table.iter().all(|config| config.disk_recovery.is_none());
-        let has_save_points = || self.core.saves().interval_ms().is_some() && is_all_served();
+/// The saved state of one partition.
+struct Staged {
+    partition: PartitionId,
+    entry: Entry,
+    /// The state of the discards when the save began.
+    ticket: Ticket,
+    base: Option<PendingBase>,
+}
 
-        !metadata.is_formed() && (self.write_log().is_on() || self.dir.has_log() || has_save_points())
+impl<'a> Checkpoint<'a> {
+    /// Starts a checkpoint. The caller holds the `writing` lock, which guards `written`.
+    pub fn begin(
+        store: &'a Store,
+        (metadata, rules): (&'a Metadata, &'a DiskRules),
+        written: &'a mut WrittenFiles,
+        kind: Kind,
+        final_until: Option<Instant>,
+    ) -> io::Result<Checkpoint<'a>> {
+        debug_assert!(final_until.is_none() || store.is_ending.load(Relaxed), "only a shutdown saves final states");
+
+        store.dir.prepare()?;
+        let ticket = store.dir.ticket();
+        let view_epoch = store.core.view().epoch();
+
+        let first = match kind {
+            Kind::Unlogged => None,
+            Kind::Bases(chain) => Some(SegmentId { chain, start: 0 }),
+            Kind::Rotation => Some(store.rotate_log()?),
+            Kind::Start | Kind::Window => {
+                if kind == Kind::Window {
+                    store.core.replicator().set_log_window(true);
+                }
+                store.core.replicator().await_unrecorded_flushes();
+                Some(store.begin_chain())
+            }
+        };
+
+        let pacer = first.filter(|_| kind == Kind::Rotation).map(|first| store.pace_log(first.start));
+        let mut checkpoint = Checkpoint {
+            store,
+            metadata,
+            rules,
+            written,
+            kind,
+            final_until,
+            first,
+            ticket,
+            view_epoch,
+            pacer,
+            saved: BTreeSet::new(),
+            staged: Vec::new(),
+            is_finished: false,
+        };
+
+        if kind == Kind::Rotation && is_broken(Rule::SegmentsAwaitTheFiles) {
+            checkpoint.publish(true)?;
+        }
+        Ok(checkpoint)
     }
 
-    /// Returns the size of the log that a restart would replay.
-    pub(super) fn log_bytes(&self) -> u64 {
-        let end = |manifest: &Manifest| if self.is_log_live() { self.write_log().end() } else { manifest.synced };
-        self.dir.manifest().map_or(0, |manifest| end(&manifest).saturating_sub(manifest.start))
+    /// Returns the partitions that have been saved. A save is abandoned if its partition is flushed, moved or locked, or
+    /// changes faster than the disk can write.
+    pub fn saved(&self) -> &BTreeSet<PartitionId> {
+        &self.saved
     }
 
-    /// Returns the size that the log may reach before a checkpoint.
-    pub(super) fn log_bytes_max(&self) -> u64 {
-        let file_bytes = self.dir.bytes();
-        file_bytes.max(STORE_BYTES_MIN.saturating_sub(file_bytes))
+    /// Returns the partitions that have changed since their last save.
+    pub fn changed(&mut self, held: &[Savable]) -> &WrittenFiles {
+        self.store.collect_changes(self.written, held);
+        self.written
     }
 
-    /// Updates the sizes that `INFO` shows.
-    pub(super) fn publish_sizes(&self) {
-        let log_start = self.dir.manifest().map_or(0, |manifest| manifest.start);
-        self.core.saves().set_checkpoint(self.dir.bytes(), log_start);
+    /// Returns whether there is time for more saves.
+    pub fn should_continue(&self) -> bool {
+        match self.final_until {
+            Some(until) => Instant::now() < until,
+            None => !self.store.is_ending.load(Relaxed),
+        }
     }
 
-    /// Returns whether the log needs a checkpoint at once.
-    pub(super) fn is_checkpoint_urgent(&self) -> bool {
-        if !self.write_log().is_on() {
-            return false;
+    /// Saves the partitions in `due`. Without a log, a failure does not hold up the others, and the first is returned.
+    pub fn save(&mut self, due: &[Savable]) -> io::Result<()> {
+        let mut rest = due;
+        let mut result = Ok(());
+
+        while !rest.is_empty() && self.should_continue() {
+            let batch;
+            (batch, rest) = rest.split_at(self.batch_length(rest));
+
+            if let Some(pacer) = &self.pacer {
+                pacer.advance(due.len() - rest.len(), due.len());
+            }
+
+            // These partitions are not served meanwhile, so they go first.
+            if self.kind == Kind::Rotation && self.store.write_log().is_base_wanted() {
+                self.store.write_log().clear_base_request();
+                self.store.lacking_bases().chunks(BATCH_FILES_MAX).try_for_each(|batch| self.save_batch(batch))?;
+            }
+
+            match self.save_batch(batch) {
+                Err(error) if self.kind != Kind::Unlogged => return Err(error),
+                saved => result = result.and(saved),
+            }
+        }
+        result
+    }
+
+    /// Completes a checkpoint that has saved every partition whose state the new start of the log requires.
+    pub fn finish(mut self) -> io::Result<()> {
+        debug_assert!(matches!(self.kind, Kind::Rotation | Kind::Start | Kind::Window), "other kinds keep the log");
+
+        self.publish(true)?;
+        self.is_finished = true;
+
+        self.written.note_checkpoint();
+        self.store.write_log().note_checkpoint(self.view_epoch);
+        Ok(())
+    }
+
+    fn batch_length(&self, due: &[Savable]) -> usize {
+        if is_broken(Rule::SavesAreAtomic) {
+            return 1;
         }
 
-        let log_bytes = self.log_bytes();
-        let is_too_long = log_bytes > LOG_BYTES_MIN && log_bytes > self.log_bytes_max();
-        !self.is_log_complete() || is_too_long || self.core.saves().is_rewrite_requested()
+        let threads = if self.final_until.is_some() { self.store.threads() } else { 1 };
+        let available = self.store.dir.available_bytes(self.reserve());
+
+        let mut bytes = 0;
+        let fits = |(index, held): &(usize, &Savable)| {
+            bytes += held.bytes;
+            *index == 0 || (bytes <= available && (*index < threads || bytes <= BATCH_BYTES))
+        };
+
+        due.iter().enumerate().take_while(fits).take(BATCH_FILES_MAX).count()
     }
 
-    /// Takes a checkpoint if one is due.
-    pub(super) fn checkpoint_if_due(
+    fn save_batch(&mut self, batch: &[Savable]) -> io::Result<()> {
+        let store = self.store;
+        store.collect_changes(self.written, batch);
+
+        let outcomes = Mutex::new(Vec::new());
+        let save = |held: &Savable| {
+            let outcome = self.save_partition(held);
+            outcomes.lock().push(outcome);
+        };
+        if self.final_until.is_some() {
+            store.in_parallel(batch, save);
+        } else {
+            for held in batch {
+                save(held);
+            }
+        }
+
+        let mut result = Ok(());
+        let mut staged = Vec::new();
+        let mut files = Vec::new();
+        for outcome in outcomes.into_inner() {
+            match outcome {
+                Ok(Some((state, file))) => {
+                    staged.push(state);
+                    files.extend(file);
+                }
+                Ok(None) => {}
+                Err(error) => result = result.and(Err(error)),
+            }
+        }
+
+        store.dir.sync_files(&files)?;
+        self.saved.extend(staged.iter().map(|staged| staged.partition));
+        self.staged.append(&mut staged);
+
+        let is_atomic = matches!(self.kind, Kind::Start | Kind::Window) && !is_broken(Rule::SavesAreAtomic);
+        if is_atomic { result } else { result.and(self.publish(false)) }
+    }
+
+    /// Saves one partition. Returns `None` if the save was abandoned.
+    fn save_partition(&self, held: &Savable) -> io::Result<Option<(Staged, Option<UnsyncedFile>)>> {
+        let Checkpoint { store, metadata, .. } = *self;
+        let replicator = store.core.replicator();
+        let partition = held.partition;
+        if !store.core.replication().has_partitions(metadata.partitions) || !self.should_continue() {
+            return Ok(None);
+        }
+
+        // Both come first, so that they precede every change in the file.
+        let ticket = store.dir.ticket();
+        let mut head = self.head_of(held);
+
+        let is_base = self.first.is_some() && metadata.is_formed();
+        let saving = match is_base {
+            true => replicator.begin_base(partition, head.logical_time),
+            false => replicator.begin_saving(partition, self.final_until.is_some()),
+        };
+        let Some(mut saving) = saving else { return Ok(None) };
+        head.generation = saving.generation();
+
+        // A partition without saved keys gets no file.
+        let mut draft: Option<Draft> = None;
+        let mut add = |frame: &[u8]| match &mut draft {
+            Some(draft) => draft.add(frame),
+            None if frame.is_empty() => Ok(()),
+            None => {
+                store.dir.require_free_space(held.bytes, self.reserve())?;
+                draft.insert(store.dir.create(&head)?).add(frame)
+            }
+        };
+
+        let rate = if self.kind == Kind::Unlogged && self.final_until.is_none() { RATE } else { 0 };
+        let position = match saving.partitions() == metadata.partitions {
+            true => store.pass_frames(&mut add, &mut saving, rate, &|| self.should_continue()),
+            false => Ok(None),
+        };
+
+        let base = saving.pending_base();
+        let from = saving.log_offset();
+        replicator.end_saving(saving);
+        let Some(position) = position? else { return Ok(None) };
+
+        let (entry, file) = match draft {
+            Some(draft) => draft.finish(position).map(|(entry, file)| (entry, Some(file)))?,
+            None => (Entry { head, position, ..Entry::default() }, None),
+        };
+
+        let own_link = self.first.map(|_| Link { from, position, is_lossy: false, is_adopted: false });
+        let entry = Entry { link: base.map(|base| base.link).or(own_link), ..entry };
+        Ok(Some((Staged { partition, entry, ticket, base }, file)))
+    }
+
+    fn head_of(&self, held: &Savable) -> FileHead {
+        let Checkpoint { store, metadata, .. } = *self;
+        let chain = self.first.map(|first| first.chain);
+        let is_final = self.final_until.is_some();
+        let head = FileHead { keys: held.items, ..store.head_of(metadata, held.partition, self.rules.sum, is_final) };
+
+        if !metadata.is_formed() {
+            // The copy of a clean partition is as final as its original, unless that is outdated meanwhile.
+            return FileHead { is_final: is_final || store.core.replicator().is_clean(held.partition), chain, ..head };
+        }
+        if chain.is_none() && !(is_final && store.write_log().is_of_member()) {
+            return head;
+        }
+
+        let saved = metadata.namespaces.values().filter(|spec| metadata.persist_of(spec) != Persist::Off);
+        let unlogged = saved.filter(|spec| !metadata.is_logged(spec)).map(|spec| spec.name.clone()).collect();
+        FileHead { log: Some(LogLink { chain, unlogged, ..LogLink::default() }), ..head }
+    }
+
+    /// Returns the largest part of the disk's reserve that a new file must leave free.
+    fn reserve(&self) -> u64 {
+        match self.kind {
+            _ if !self.metadata.is_formed() || self.final_until.is_some() => SMALL_RESERVE,
+            Kind::Unlogged => u64::MAX,
+            _ => METADATA_RESERVE,
+        }
+    }
+
+    /// Lists the staged states and commits the manifest. If `is_last` is set, the log starts at `first` afterwards.
+    fn publish(&mut self, is_last: bool) -> io::Result<()> {
+        let store = self.store;
+
+        // A flush up to here is a record of a window, and a later one is not.
+        let logged_until = store.dir.ticket();
+
+        // A file has whole requests, whose changes to other partitions may exist only in the log.
+        let synced = match self.first.filter(|_| is_last || !is_broken(Rule::FilesAwaitTheLog)) {
+            Some(first) => store.flush_chain(first.chain, is_last && self.kind == Kind::Window)?,
+            None => 0,
+        };
+
+        let staged = std::mem::take(&mut self.staged);
+        let bases: Vec<PendingBase> = staged.iter().filter_map(|staged| staged.base).collect();
+        let dates: Vec<_> = staged.iter().map(|staged| (staged.partition, staged.entry.head.logical_time)).collect();
+        let next = self.first.filter(|_| is_last).map(|first| self.chain(first, synced));
+
+        if !staged.is_empty() || is_last {
+            store.dir.update(|manifest, outdatings| {
+                self.move_log(manifest, outdatings, next, synced)?;
+                self.list(manifest, outdatings, staged);
+
+                if is_last && !self.metadata.is_formed() {
+                    self.complete_state(manifest, outdatings, logged_until);
+                }
+                io::Result::Ok(())
+            })?;
+        }
+        store.dir.release_drafts();
+
+        let clock = store.core.engine().invalidations().clock();
+        for (partition, logical_time) in dates {
+            self.written.note_save(partition, logical_time < clock);
+        }
+
+        store.dir.commit()?;
+        if let Some(first) = self.first.filter(|_| is_last && self.kind == Kind::Start) {
+            store.go_live(first.chain)?;
+        }
+
+        store.confirm_bases(bases);
+        store.collect_garbage();
+        Ok(())
+    }
+
+    /// Returns the description of the chain that starts at `first`.
+    fn chain(&self, first: SegmentId, synced: u64) -> Chain {
+        let chain = self.store.new_chain(first, synced, self.rules.sum, self.view_epoch);
+
+        Chain { is_live: self.kind != Kind::Window, is_of_member: self.metadata.is_formed(), ..chain }
+    }
+
+    /// Makes `next` the manifest's chain, or else records that the current one is durable up to `synced`.
+    fn move_log(
         &self,
-        metadata: &Metadata,
-        rules: &DiskRules,
-        written: &mut WrittenFiles,
+        manifest: &mut Manifest,
+        outdatings: &Outdatings,
+        next: Option<Chain>,
+        synced: u64,
     ) -> io::Result<()> {
-        let is_loading = metadata.table.iter().any(|config| config.disk_recovery.is_some());
-
-        // If only some partitions wait for their files, the attempt fails, which refuses the writes to the others.
-        if is_loading && (self.unreadable().is_none() || self.dir.has_log()) {
-            return Ok(());
+        let Some(first) = self.first else { return Ok(()) };
+        if outdatings.has_cleared_since(self.ticket) {
+            return Err(interrupted("all keys were flushed during the save".into()));
         }
 
-        if self.is_checkpoint_urgent() || self.is_checkpoint_due(rules, written) {
-            self.checkpoint(metadata, rules, written, Occasion::default())?;
-        }
-        if let Some(why) = self.write_log().failure() {
-            return Err(io::Error::other(why));
-        }
-        self.record_segment(written)
-    }
-
-    /// Records in the manifest that the current segment has records, so that its deletion is noticed.
-    pub(super) fn record_segment(&self, written: &mut WrittenFiles) -> io::Result<()> {
-        if written.is_segment_recorded || !self.is_log_live() {
-            return Ok(());
-        }
-
-        let epoch = self.dir.epoch();
-        let synced = self.write_log().reached(Durability::Synced);
-        if let Some(manifest) = self.dir.manifest().filter(|manifest| synced > manifest.synced) {
-            self.dir.write_manifest(epoch, &Manifest { synced, is_closed: false, ..manifest })?;
-            written.is_segment_recorded = true;
+        match (next, &mut manifest.log) {
+            (Some(next), _) => manifest.set_log(Some(next)),
+            (None, Some(chain)) if chain.id == first.chain => chain.synced = chain.synced.max(synced),
+            (None, _) if is_broken(Rule::SavesAreAtomic) => {}
+            (None, _) => return Err(interrupted("the write log was interrupted".into())),
         }
         Ok(())
     }
 
-    fn is_checkpoint_due(&self, rules: &DiskRules, written: &mut WrittenFiles) -> bool {
-        if rules.survives_crash && self.unsaved_flushes.is_checkpoint_overdue() {
-            return true;
-        }
+    /// Replaces the entries of the `staged` partitions.
+    fn list(&self, manifest: &mut Manifest, outdatings: &Outdatings, staged: Vec<Staged>) {
+        for Staged { partition, mut entry, ticket, .. } in staged {
+            let slots = partition.slots(self.metadata.partitions);
+            entry.link.take_if(|_| manifest.log.as_ref().map(|chain| chain.id) != self.first.map(|first| first.chain));
 
-        let replicator = self.core.replicator();
-        let is_outdated = |rules_sum: u32, logical_time: u64| {
-            rules_sum != rules.sum || replicator.is_file_expiring(PartitionId(0), logical_time)
-        };
-
-        let is_log_outdated =
-            |it: Manifest| it.is_live != self.write_log().is_on() || is_outdated(it.rules, it.logical_time);
-        let files = self.dir.files();
-        if self.dir.manifest().is_some_and(is_log_outdated)
-            || files.values().any(|file| is_outdated(file.head.rules, file.head.logical_time))
-        {
-            return true;
-        }
-
-        // The save points decide when the default namespace is saved.
-        let has_save_points = rules.default_every_ms == self.core.saves().interval_ms();
-        let every_ms = if has_save_points { rules.other_every_ms } else { rules.every_ms };
-        let age = self.monotonic().saturating_sub(written.checkpoint_at);
-        if every_ms.is_none_or(|every_ms| age.as_millis() < u128::from(every_ms)) {
-            return false;
-        }
-
-        self.collect_changes(written, &replicator.savable());
-        !written.changed.is_empty()
-    }
-
-    /// Takes a checkpoint. If it fails, a restart recovers what it would have recovered before.
-    pub(super) fn checkpoint(
-        &self,
-        metadata: &Metadata,
-        rules: &DiskRules,
-        written: &mut WrittenFiles,
-        occasion: Occasion,
-    ) -> io::Result<()> {
-        debug_assert!(self.writing.is_locked(), "partition files are written under the `writing` lock");
-
-        // The log follows the node's view, which can be newer than the metadata of the disk thread.
-        self.core.replication().disk_writes.set_optional(false);
-
-        let is_logging = self.write_log().is_on();
-        if is_logging {
-            self.core.saves().begin_rewrite(self.monotonic());
-        }
-
-        let result = loop {
-            let epoch = self.dir.epoch();
-            let result = self.attempt_checkpoint(metadata, rules, written, occasion, epoch);
-
-            // A flush of all keys has taken the directory away.
-            if result.is_ok() || self.dir.epoch() == epoch || self.is_ending.load(Relaxed) {
-                break result;
+            if self.final_until.is_none() {
+                entry.head.is_final &= manifest.entries.get(slots).is_some_and(Entry::is_final);
             }
-        };
 
-        if is_logging {
-            self.publish_sizes();
-            self.core.saves().end_rewrite(self.monotonic(), result.is_ok());
-        }
-        match &result {
-            Ok(view_epoch) => self.note_checkpoint(written, *view_epoch),
-            Err(error) if !self.is_log_live() && self.write_log().is_on() => {
-                self.write_log().set_failing(error.to_string());
-            }
-            Err(_) => {}
-        }
-        result.map(drop)
-    }
-
-    /// Records the end of a checkpoint that began when the node's view had `view_epoch`.
-    pub(super) fn note_checkpoint(&self, written: &mut WrittenFiles, view_epoch: Epoch) {
-        written.note_checkpoint(self.monotonic());
-        self.write_log().note_checkpoint(view_epoch);
-    }
-
-    /// Returns the epoch that the node's view had at the start.
-    fn attempt_checkpoint(
-        &self,
-        metadata: &Metadata,
-        rules: &DiskRules,
-        written: &mut WrittenFiles,
-        occasion: Occasion,
-        epoch: u64,
-    ) -> io::Result<Epoch> {
-        let view_epoch = self.core.view().epoch();
-        if metadata.table.iter().any(|config| config.disk_recovery.is_some()) {
-            return Err(io::Error::other("some partitions have not been loaded"));
-        }
-
-        // This notices a gap, which ends the chain.
-        self.append_to_log();
-        let publication = if self.is_log_live() { Publication::Single } else { Publication::Staged };
-        let is_window = !self.write_log().is_on();
-        let replicator = self.core.replicator();
-        let logical_time = replicator.file_invalidation_time(PartitionId(0));
-
-        let first = match publication {
-            Publication::Single => self.rotate_log()?,
-            Publication::Staged => {
-                self.dir.settle()?;
-                replicator.set_log_window(is_window);
-                replicator.await_unrecorded_flushes();
-                self.begin_chain()
-            }
-        };
-
-        let checkpoint =
-            Checkpoint { store: self, metadata, rules, occasion, publication, epoch, view_epoch, first, logical_time };
-        if publication == Publication::Single && is_broken(Rule::SegmentsAwaitTheFiles) {
-            checkpoint.commit(is_window, BTreeMap::new())?;
-        }
-
-        let pacer = (publication == Publication::Single).then(|| self.pace_log(first.start));
-        let result =
-            checkpoint.write_files(written, pacer.as_ref()).and_then(|files| checkpoint.commit(is_window, files));
-
-        if publication == Publication::Staged && (is_window || result.is_err()) {
-            self.abandon_chain();
-            replicator.set_log_window(false);
-        }
-
-        let settled = self.dir.settle();
-        result.and(settled)?;
-        written.changed.clear();
-        Ok(view_epoch)
-    }
-
-    /// Saves everything at shutdown.
-    pub(super) fn checkpoint_last(
-        &self,
-        metadata: &Metadata,
-        rules: &DiskRules,
-        written: &mut WrittenFiles,
-        deadline: Instant,
-    ) -> io::Result<()> {
-        self.append_to_log();
-
-        if let Some(manifest) = self.dir.manifest().filter(|_| self.is_log_complete() && rules.is_all_logged) {
-            self.flush_chain(manifest.chain, false)?;
-        } else {
-            self.collect_changes(written, &self.core.replicator().savable());
-            if rules.has_stop || self.dir.has_log() || !written.changed.is_empty() {
-                self.checkpoint(metadata, rules, written, Occasion { is_final: true, deadline: Some(deadline) })?;
+            // A chain has the flushes as records.
+            let entry = if self.first.is_some() { Some(entry) } else { outdatings.apply(ticket, slots, entry) };
+            if let Some(entry) = entry {
+                manifest.entries.insert(slots, entry);
             }
         }
+    }
 
-        // This only helps to detect later damage, so a full disk need not fail the shutdown.
-        let _ = self.close_log();
-        self.finish_last_write()
+    /// Makes all entries of a standalone node one state, including those of the unchanged partitions.
+    fn complete_state(&self, manifest: &mut Manifest, outdatings: &Outdatings, logged_until: Ticket) {
+        let chain = self.first.map(|first| first.chain);
+        let now_ms = self.store.unix_ms();
+
+        // A flush that the chain has as a record must not hide the writes that follow it there.
+        let flushed =
+            if self.kind == Kind::Window { outdatings.databases_since(logged_until) } else { BTreeSet::new() };
+
+        for entry in manifest.entries.values_in(ALL_SLOTS) {
+            entry.flushed.clone_from(&flushed);
+            entry.head.chain = chain;
+            entry.head.written_unix_ms = now_ms;
+            entry.head.is_final |= self.final_until.is_some();
+        }
+        manifest.link_all();
+
+        if self.kind != Kind::Rotation {
+            manifest.checkpoint = chain;
+        }
+        if manifest.log.as_ref().is_some_and(|chain| !chain.is_live && chain.synced == chain.start) {
+            manifest.set_log(None);
+        }
     }
 }
 
-impl Checkpoint<'_> {
-    /// Writes the partitions that need it. Returns the stamps of all files that there are afterwards.
-    fn write_files(
+impl Drop for Checkpoint<'_> {
+    fn drop(&mut self) {
+        self.store.dir.release_drafts();
+
+        if self.kind == Kind::Window || (self.kind == Kind::Start && !self.is_finished) {
+            self.store.abandon_chain();
+        }
+        if self.kind == Kind::Window {
+            self.store.core.replicator().set_log_window(false);
+        }
+    }
+}
+
+impl Store {
+    /// Builds the header for a new partition file. `rules` is the checksum of the persistence rules that select its
+    /// keys.
+    pub(super) fn head_of(&self, metadata: &Metadata, partition: PartitionId, rules: u32, is_final: bool) -> FileHead {
+        let me = self.core.config().member();
+        FileHead {
+            cluster: metadata.cluster_id.unwrap_or(me.node),
+            partition,
+            partitions: metadata.partitions,
+            generation: metadata.table[partition.index()].generation,
+            written_by: me.incarnation,
+            written_unix_ms: self.unix_ms(),
+            is_final,
+            copy_of: self.clean_origin(metadata, partition),
+            logical_time: self.core.replicator().file_invalidation_time(partition),
+            level: metadata.level.max(dcache_protocol::LEVEL_OLDEST),
+            rules,
+            keys: 0,
+            chain: None,
+            log: None,
+            salt: None,
+        }
+    }
+
+    /// Returns the process whose final state a partition still has, if it is clean.
+    fn clean_origin(&self, metadata: &Metadata, partition: PartitionId) -> Option<Member> {
+        let origin = metadata.table[partition.index()].clean.filter(|_| metadata.is_formed());
+        origin.filter(|_| self.core.replicator().is_clean(partition))
+    }
+
+    /// Reports `bases` as durable.
+    pub(super) fn confirm_bases(&self, bases: Vec<PendingBase>) {
+        if bases.is_empty() {
+            return;
+        }
+
+        let replicator = self.core.replicator();
+        for base in bases {
+            replicator.confirm_base(base);
+        }
+        replicator.confirm_logged();
+    }
+
+    /// Passes a partition's frames to `add` at up to `rate` bytes per second, where 0 means unlimited. Returns the log
+    /// position of the saved data, or `None` if the write was abandoned.
+    fn pass_frames(
         &self,
-        written: &mut WrittenFiles,
-        pacer: Option<&Pacer<'_>>,
-    ) -> io::Result<BTreeMap<PartitionId, u32>> {
-        let store = self.store;
-        let files = store.dir.files();
-
-        // The chain has begun, so the log has every change that this misses.
-        let mut due = store.core.replicator().savable();
-        store.collect_changes(written, &due);
-        due.retain(|held| {
-            written.changed.contains(&held.partition) || self.is_outdated(held, files.get(&held.partition))
-        });
-
-        let mut stamps: BTreeMap<_, _> = files.iter().map(|(partition, file)| (*partition, file.stamp())).collect();
-        let mut done = 0;
-        for batch in due.chunks(FILES_PER_SYNC) {
-            let mut unsynced = Vec::new();
-            for held in batch {
-                unsynced.extend(self.write_partition(held, files.contains_key(&held.partition))?);
-
-                done += 1;
-                if let Some(pacer) = pacer {
-                    pacer.advance(done, due.len());
+        add: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+        saving: &mut Saving,
+        rate: u64,
+        should_continue: &dyn Fn() -> bool,
+    ) -> io::Result<Option<Position>> {
+        let begun = Instant::now();
+        let mut frame = Vec::new();
+        let mut bytes = 0;
+        loop {
+            frame.clear();
+            let saved = self.core.replicator().save_on(saving, &mut frame);
+            add(&frame)?;
+            bytes += frame.len() as u64;
+            self.counts.bytes_written.fetch_add(frame.len() as u64, Relaxed);
+            match saved {
+                SavingStep::More | SavingStep::Waiting if !should_continue() => return Ok(None),
+                // A simulated node runs nothing else during a save.
+                SavingStep::Waiting if self.disk.is_simulated() => return Ok(None),
+                SavingStep::Waiting => std::thread::sleep(BARRIER_POLL_INTERVAL),
+                SavingStep::More if self.disk.is_simulated() => {}
+                SavingStep::More => {
+                    let due = (bytes * 1_000_000).checked_div(rate).unwrap_or(0);
+                    std::thread::sleep(Duration::from_micros(due).saturating_sub(begun.elapsed()));
                 }
-            }
-
-            self.publish(&unsynced)?;
-            stamps.extend(unsynced.iter().map(|file| (file.partition(), file.stamp())));
-        }
-        Ok(stamps)
-    }
-
-    /// Returns whether a partition needs a new file although its keys have not changed.
-    fn is_outdated(&self, held: &Savable, file: Option<&FileSummary>) -> bool {
-        let needs_final = self.occasion.is_final && self.rules.has_stop;
-        let Some(FileSummary { head, .. }) = file else { return held.items > 0 };
-
-        needs_final
-            || self.store.write_log().has_uncovered_keys()
-            || head.rules != self.rules.sum
-            || self.store.core.replicator().is_file_expiring(held.partition, head.logical_time)
-    }
-
-    /// Writes a partition's file, and returns it unsynced. Returns `None` if it needs none.
-    fn write_partition(&self, held: &Savable, has_file: bool) -> io::Result<Option<FinishedFile>> {
-        let Checkpoint { store, occasion, .. } = *self;
-        store.dir.require_free_space(held.bytes, SMALL_RESERVE)?;
-
-        for _ in 0..ATTEMPTS_MAX {
-            if let Some(file) = self.try_partition(held, has_file)? {
-                return Ok(file);
-            }
-            if !self.should_continue() {
-                let why = if occasion.is_final { "--persist-timeout has passed" } else { "the save was interrupted" };
-                return Err(io::Error::new(io::ErrorKind::Interrupted, why));
+                SavingStep::All(position) => return Ok(Some(position)),
+                SavingStep::Discarded => return Ok(None),
             }
         }
-
-        let why = "changes faster than it can be saved, or long scripts keep it locked";
-        Err(io::Error::other(format!("partition {} {why}", held.partition.0)))
     }
+}
 
-    fn should_continue(&self) -> bool {
-        let Occasion { is_final, deadline } = self.occasion;
-        deadline.is_none_or(|deadline| Instant::now() < deadline) && (is_final || !self.store.is_ending.load(Relaxed))
-    }
+/// Returns the error of a checkpoint that a flush, a split or a change of replicas has got in the way of.
+pub(super) fn interrupted(why: String) -> io::Error {
+    io::Error::new(io::ErrorKind::Interrupted, why)
+}
 
-    /// Like [`Checkpoint::write_partition`], but returns `None` if the attempt was abandoned.
-    fn try_partition(&self, held: &Savable, has_file: bool) -> io::Result<Option<Option<FinishedFile>>> {
-        let Checkpoint { store, metadata, occasion, .. } = *self;
-        let head = store.head_of(metadata, held.partition, self.rules.sum, occasion.is_final);
-        let head = FileHead { keys: held.items, chain: Some(self.first.chain), ..head };
-        let create = || store.dir.create_for(self.publication, &head);
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::persist::fixture::{execute, serve, start_with};
+    use dcache_protocol::Consistency;
 
-        let replicator = store.core.replicator();
-        let Some(mut saving) = replicator.begin_saving(held.partition, occasion.is_final) else { return Ok(None) };
+    #[test]
+    fn flush_during_a_checkpoint_hides_no_later_write() {
+        for (kind, persist) in [(Kind::Start, Persist::Log), (Kind::Window, Persist::Every(3_600_000))] {
+            let dir = tempfile::tempdir().expect("a temporary directory");
+            let (store, metadata) = start_with(dir.path(), 1, persist, Consistency::Eventual);
+            store.core.saves().stand_in_for_redis(None);
+            serve(&store, &metadata, "PING\r\n");
+            store.save_now().expect("the keys are saved");
 
-        // An empty partition is saved too, because an open request may have emptied it.
-        let mut writer: Option<NewFile> = None;
-        let mut add = |frame: &[u8]| match &mut writer {
-            Some(writer) => writer.add(frame),
-            None if frame.is_empty() => Ok(()),
-            None => writer.insert(create()?).add(frame),
-        };
-        let saved = store.save_partition(&mut add, &mut saving, 0, &|| self.should_continue());
+            let rules = store.rules(&metadata).expect("keys are persisted");
+            let mut written = store.writing.lock();
+            let checkpoint = Checkpoint::begin(&store, (&metadata, &rules), &mut written, kind, None).expect("begun");
+            execute(&store, "FLUSHDB\r\nSET key later\r\n");
+            checkpoint.finish().expect("finished");
 
-        let seq = saving.log_offset();
-        replicator.end_saving(saving);
-        let Some(Position { term, .. }) = saved? else { return Ok(None) };
-
-        let writer = match writer {
-            Some(writer) => writer,
-            None if has_file => create()?,
-            None => return Ok(Some(None)),
-        };
-        Ok(Some(Some(writer.finish(Position { term, seq })?)))
-    }
-
-    /// Syncs a batch of files, and puts them into use unless they are staged.
-    fn publish(&self, files: &[FinishedFile]) -> io::Result<()> {
-        sync_together(files)?;
-
-        if files.is_empty() || (self.publication == Publication::Staged && !is_broken(Rule::SavesAreAtomic)) {
-            return Ok(());
-        }
-
-        // A file has whole requests, whose changes to other partitions may exist only in the log.
-        if !is_broken(Rule::FilesAwaitTheLog) {
-            self.store.flush_chain(self.first.chain, false)?;
-        }
-        files.iter().try_for_each(|file| self.store.dir.publish(file))
-    }
-
-    fn commit(&self, is_window: bool, stamps: BTreeMap<PartitionId, u32>) -> io::Result<()> {
-        let store = self.store;
-
-        // A node with neither a log nor save points is returning to separate files, which may come and go.
-        let is_returning = is_window && store.core.saves().interval_ms().is_none();
-        let stamps = (!is_returning).then_some(stamps);
-
-        let saved_flushes = store.unsaved_flushes.count();
-        let synced = store.flush_chain(self.first.chain, is_window)?;
-
-        let manifest = Manifest {
-            chain: self.first.chain,
-            start: self.first.start,
-            synced,
-            is_live: !is_window,
-            is_encrypted: store.dir.key().is_some(),
-            rules: self.rules.sum,
-            logical_time: self.logical_time,
-            written_unix_ms: store.unix_ms(),
-            flushed: Default::default(),
-            files: stamps.iter().flat_map(BTreeMap::keys).copied().collect(),
-            stamps,
-            is_closed: false,
-            epoch: self.view_epoch,
-            member: None,
-        };
-
-        match self.publication {
-            Publication::Single => store.dir.write_manifest(self.epoch, &manifest),
-            Publication::Staged => store.commit_staged(self.epoch, manifest, saved_flushes),
+            let (store, metadata) = start_with(dir.path(), 2, persist, Consistency::Eventual);
+            assert_eq!(serve(&store, &metadata, "GET key\r\n"), "$5\r\nlater\r\n", "{kind:?}");
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Writes the RDB file of a standalone node, for Redis's saves. `dump.rs` in `dcache-replication` makes its contents.
 
 use super::Store;
-use super::checkpoint::Occasion;
 use dcache_base::disk::WritableFile;
 use dcache_replication::dump::{Dump, DumpStep};
 use dcache_replication::frozen::FrozenError;
@@ -100,12 +99,12 @@ impl Store {
         let metadata = &self.core.view().metadata;
         let Some(rules) = self.rules(metadata).filter(|rules| rules.survives_crash) else { return Ok(()) };
 
-        if let Some(manifest) = self.dir.manifest().filter(|_| self.is_log_complete() && rules.is_all_logged) {
-            return self.flush_chain(manifest.chain, false).map(drop);
+        if let Some(chain) = self.live_chain().filter(|_| self.is_log_complete() && rules.is_all_logged) {
+            return self.flush_chain(chain.id, false).map(drop);
         }
 
         let mut written = self.writing.lock();
         self.keep_loaded_files(metadata)?;
-        self.checkpoint(metadata, &rules, &mut written, Occasion::default())
+        self.save_state(metadata, &rules, &mut written, None)
     }
 }

@@ -1,18 +1,16 @@
-//! A standalone node with a store, and a disk that fails, for tests.
+//! A standalone node with a store, for tests.
 
 use super::{Store, recover_standalone};
 use crate::sys::process;
-use dcache_base::disk::{Disk, FileWriter, LocalDisk, ReadableFile, WritableFile};
+use dcache_base::disk::{Disk, LocalDisk};
 use dcache_cluster::metadata::Metadata;
 use dcache_core::{Clock, Config, ListenerKind, Node, Session, Step};
+use dcache_fixture::disk::FlakyDisk;
 use dcache_protocol::{Consistency, Incarnation, NodeId, NodeRecord, Persist};
 use dcache_state::saves::SaveSettings;
-use parking_lot::Mutex;
-use std::fs::File;
-use std::io;
-use std::path::{Path, PathBuf};
+use dcache_storage::directory::Owners;
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 pub const TIMEOUT: Duration = Duration::from_secs(600);
@@ -43,7 +41,7 @@ pub fn start_on(
     }
 
     let store = open(disk, dir, count, &metadata, persist);
-    recover_standalone(&store, &mut metadata, (count > 1).then(|| Incarnation(count - 1)));
+    recover_standalone(&store, &mut metadata);
     store.core.publish(Arc::new(metadata.clone()), None);
     store.core.maintain(0, 1);
     (store, metadata)
@@ -71,7 +69,8 @@ pub fn open(disk: Option<Arc<FlakyDisk>>, dir: &Path, count: u64, metadata: &Met
     }
 
     let disk: Arc<dyn Disk> = if let Some(flaky) = disk { flaky } else { Arc::new(LocalDisk) };
-    Store::open_on(disk, core, dir, NodeId(1), &[]).expect("the store opens")
+    let owners = Owners { node: NodeId(1), cluster: None, earlier_process: None };
+    Store::open_on(disk, core, dir, owners, &[]).expect("the store opens")
 }
 
 /// Completes recovery, and then runs an inline request.
@@ -97,109 +96,4 @@ pub fn execute(store: &Store, request: &str) -> String {
         session.advance(core, request.as_bytes(), &mut reply);
     }
     String::from_utf8(reply).expect("the reply is text")
-}
-
-/// The machine's file system, with syncs that fail on demand.
-#[derive(Debug, Default)]
-pub struct FlakyDisk {
-    /// Whether the next sync of a file fails. As on Linux, later ones succeed without making the lost bytes durable.
-    pub fails_next_sync: Arc<AtomicBool>,
-    pub fails_directory_syncs: AtomicBool,
-    files: Mutex<Vec<Arc<FlakyFile>>>,
-}
-
-#[derive(Debug)]
-struct FlakyFile {
-    file: File,
-    durable_bytes: AtomicU64,
-    has_failed: AtomicBool,
-    fails_next_sync: Arc<AtomicBool>,
-}
-
-impl FlakyDisk {
-    /// Cuts the bytes that are not durable from the files that this disk has created.
-    pub fn lose_power(&self) {
-        for file in self.files.lock().iter() {
-            file.file.set_len(file.durable_bytes.load(Relaxed)).expect("the file is writable");
-        }
-    }
-}
-
-impl Disk for FlakyDisk {
-    fn create(&self, path: &Path) -> io::Result<FileWriter> {
-        let file = Arc::new(FlakyFile {
-            file: File::create(path)?,
-            durable_bytes: AtomicU64::new(0),
-            has_failed: AtomicBool::new(false),
-            fails_next_sync: self.fails_next_sync.clone(),
-        });
-
-        self.files.lock().push(file.clone());
-        Ok(FileWriter(file))
-    }
-
-    fn reopen(&self, path: &Path, length: u64) -> io::Result<FileWriter> {
-        LocalDisk.reopen(path, length)
-    }
-
-    fn overwrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        LocalDisk.overwrite(path, bytes)
-    }
-
-    fn open(&self, path: &Path) -> io::Result<Box<dyn ReadableFile>> {
-        LocalDisk.open(path)
-    }
-
-    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
-        LocalDisk.list(dir)
-    }
-
-    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        LocalDisk.create_dir_all(dir)
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        LocalDisk.rename(from, to)
-    }
-
-    fn remove_file(&self, path: &Path) -> io::Result<()> {
-        LocalDisk.remove_file(path)
-    }
-
-    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
-        LocalDisk.remove_dir_all(dir)
-    }
-
-    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        match self.fails_directory_syncs.load(Relaxed) {
-            true => Err(io::Error::other("the sync failed")),
-            false => LocalDisk.sync_dir(dir),
-        }
-    }
-
-    fn sync_file(&self, path: &Path) -> io::Result<()> {
-        LocalDisk.sync_file(path)
-    }
-
-    fn space(&self, dir: &Path) -> Option<(u64, u64)> {
-        LocalDisk.space(dir)
-    }
-}
-
-impl WritableFile for FlakyFile {
-    fn append(&self, bytes: &[u8]) -> io::Result<()> {
-        self.file.append(bytes)
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        if self.fails_next_sync.swap(false, Relaxed) {
-            self.has_failed.store(true, Relaxed);
-            return Err(io::Error::other("the sync failed"));
-        }
-
-        if !self.has_failed.load(Relaxed) {
-            self.durable_bytes.store(self.file.metadata()?.len(), Relaxed);
-        }
-        Ok(())
-    }
 }

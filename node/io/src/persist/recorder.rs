@@ -1,8 +1,8 @@
 //! The `recorder` thread, which puts flushes, invalidations and the first writes of clean partitions on record.
 //!
 //! ```text
-//! worker:  update the index in memory ─► queue the I/O ─► hold the reply ········► send it
-//! recorder:                              write `empty.json`, remove files, append to `marks.log` ─┘
+//! worker:  update the manifest ─► queue the I/O ─► hold the reply ···············► send it
+//! recorder:                              commit the manifest, append to `marks.log` ──────────────┘
 //! ```
 //!
 //! Workers never wait for the disk, and take no lock that is held during I/O. A disk that hangs therefore delays only
@@ -13,16 +13,14 @@
 //! up with memory.
 
 use super::Store;
-use super::dir::KEPT_DIR;
-use super::empty::EMPTY_FILE;
-use super::write_log::manifest::MANIFEST_FILE;
+use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::{PartitionId, SlotRange};
 use dcache_replication::persistence_hook::PersistenceHook;
 use dcache_state::clients::Wake;
+use dcache_storage::{ALL_SLOTS, KEPT_DIR};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -35,8 +33,6 @@ pub(super) struct Recorder {
     queue: Mutex<Queue>,
     /// Whether the last attempt failed. LOCK: held while queued work is carried out, so that it completes in order.
     is_failing: Mutex<bool>,
-    /// Whether a flush is missing from the log of a cluster member, which has been turned off but not deleted yet.
-    is_log_outdated: AtomicBool,
     wake: OnceLock<Wake>,
 }
 
@@ -82,38 +78,11 @@ impl PersistenceHook for StoreHook {
             store.dir.flush_kept();
         }
 
-        if slots.is_none() && store.uses_checkpoints(&view.metadata) {
-            let may_have_files = view.metadata.persists() || !store.dir.is_empty();
-            if may_have_files && store.note_flush(database) {
-                store.enqueue(|_| {});
-            }
-            return;
-        }
-
-        // A flush is a record of the log, and a full sync ends with a new file.
-        let has_member_log = store.dir.has_member_log();
-        if has_member_log && (store.write_log().is_on() || store.awaits_fold()) {
-            if slots.is_none() {
-                store.core.saves().request_rewrite();
-            }
-            return;
-        }
-        if has_member_log {
-            store.recorder.is_log_outdated.store(true, Relaxed);
-        }
-
-        let has_files = store.writing.is_locked() || !store.dir.is_empty();
-        if has_files {
-            let database = database.filter(|_| !is_broken(Rule::FlushesSpareOtherDatabases));
-            store.dir.discard(slots, view.metadata.initial_partitions(), database);
-        }
-
-        let is_recorded = slots.is_none() && view.metadata.persists();
-        if is_recorded {
-            store.record_flush(&view.metadata, database.is_some());
-        }
-
-        if is_recorded || has_files {
+        let needs_commit = match view.metadata.is_formed() {
+            true => store.discard_on_member(&view.metadata, slots, database),
+            false => store.discard_alone(database),
+        };
+        if needs_commit {
             store.enqueue(|_| {});
         }
     }
@@ -142,6 +111,47 @@ impl PersistenceHook for StoreHook {
 }
 
 impl Store {
+    /// Outdates the saved keys of a standalone node after a flush. Returns whether a commit is needed.
+    fn discard_alone(&self, database: Option<u16>) -> bool {
+        let is_logging = self.write_log().is_on();
+
+        // Operators undo a `FLUSHDB` by stopping Redis without a save.
+        if database.is_some() && self.core.saves().interval_ms().is_some() && !is_logging {
+            return false;
+        }
+        if !is_logging {
+            return self.dir.discard(ALL_SLOTS, database);
+        }
+
+        // The log has the flush, and a checkpoint removes the keys from the disk.
+        let needs_commit = self.dir.discard_unless_logged(database);
+        if needs_commit.is_none() && database.is_none() {
+            self.core.saves().request_rewrite();
+        }
+        needs_commit.unwrap_or(false)
+    }
+
+    /// Like [`Store::discard_alone`], for a cluster member's own flush, or for a replica in `slots`.
+    fn discard_on_member(&self, metadata: &Metadata, slots: Option<SlotRange>, database: Option<u16>) -> bool {
+        // A flush is a record of the log, and a full sync ends with a new file.
+        let has_log = self.dir.manifest(|manifest| manifest.log.as_ref().is_some_and(|chain| chain.is_of_member));
+        if has_log && (self.write_log().is_on() || self.awaits_seal()) {
+            if slots.is_none() {
+                self.core.saves().request_rewrite();
+            }
+            return false;
+        }
+
+        let spared = database.filter(|_| !is_broken(Rule::FlushesSpareOtherDatabases));
+        let needs_commit = self.dir.discard(slots.unwrap_or(ALL_SLOTS), spared);
+
+        let is_recorded = slots.is_none() && metadata.persists();
+        if is_recorded {
+            self.record_flush(metadata, database.is_some());
+        }
+        needs_commit || is_recorded
+    }
+
     fn enqueue(&self, add: impl FnOnce(&mut Queue)) {
         let mut queue = self.recorder.queue.lock();
         add(&mut queue);
@@ -168,13 +178,19 @@ impl Store {
         may_be_loaded || !self.core.replication().clean.is_empty()
     }
 
-    fn void_outdated_log(&self) -> std::io::Result<()> {
-        let is_outdated = &self.recorder.is_log_outdated;
+    /// Commits the manifest, and then lets the clean partitions among `dirty` accept writes.
+    fn commit_with_dirty(&self, dirty: BTreeSet<PartitionId>) -> std::io::Result<()> {
+        let metadata = &self.core.view().metadata;
+        let is_clean = |partition: &PartitionId| !metadata.is_formed() && self.core.replicator().is_clean(*partition);
+        let dirty: Vec<PartitionId> = dirty.into_iter().filter(is_clean).collect();
 
-        match is_outdated.swap(false, Relaxed) && !self.is_log_live() {
-            true => self.void_manifest().inspect_err(|_| is_outdated.store(true, Relaxed)),
-            false => Ok(()),
+        self.outdate(metadata, &dirty);
+        self.dir.commit()?;
+
+        for partition in dirty {
+            self.core.replication().clean.set(partition.slots(metadata.partitions), false);
         }
+        Ok(())
     }
 
     /// Carries out the queued I/O and any that failed earlier, and releases the replies that wait for it.
@@ -183,13 +199,9 @@ impl Store {
         let Queue { newest, has_gap, records, dirty, .. } = std::mem::take(&mut *self.recorder.queue.lock());
         debug_assert!(!has_gap || records.is_empty(), "a queue with a gap keeps no records");
 
-        self.record_dirty(&dirty);
+        let committed = self.commit_with_dirty(dirty).map_err(|error| error.to_string());
+        let removed = self.dir.remove_flushed_kept().map_err(|error| format!("{KEPT_DIR}/: {error}"));
 
-        let renamed = self.dir.rename_flushed().map_err(|error| format!("renaming partition files: {error}"));
-        // The record of a flush that arrived just now would rule out the files that are not renamed yet.
-        let recorded = self.empty.write(|| self.dir.rename_flushed()).map_err(|error| format!("{EMPTY_FILE}: {error}"));
-        let removed = self.dir.remove_forgotten().map_err(|error| format!("removing partition files: {error}"));
-        let removed = removed.and(self.dir.remove_flushed_kept().map_err(|error| format!("{KEPT_DIR}/: {error}")));
         match (has_gap, &self.locked) {
             // `check` reports a failure.
             (true, Some(_)) => _ = self.invalidations.end(),
@@ -201,19 +213,17 @@ impl Store {
             }
         }
 
-        let flushed = self.record_flushed_databases().and_then(|()| self.void_outdated_log());
-        let flushed = flushed.map_err(|error| format!("{MANIFEST_FILE}: {error}"));
         if !records.is_empty() && (self.write_log().is_on() || self.has_complete_files()) {
             // An invalidation must be as durable as a deletion, which is logged or marks its partition dirty.
             self.invalidations.sync();
         }
 
-        let result = renamed.and(recorded).and(removed).and(flushed).and(self.invalidations.check());
+        let result = committed.and(removed).and(self.invalidations.check());
         self.core.replication().disk_writes.finish(newest, result.is_ok());
         match (std::mem::replace(&mut *is_failing, result.is_err()), result) {
             (false, Err(why)) => {
                 self.counts.errors.fetch_add(1, Relaxed);
-                tracing::error!("cannot record flushes and invalidations on disk ({why}); retrying");
+                tracing::error!("cannot record flushes, invalidations and first writes on disk ({why}); retrying");
             }
             (true, Ok(())) => tracing::info!("flushes and invalidations are recorded on disk again"),
             _ => {}
@@ -234,9 +244,9 @@ pub fn run_recorder(store: &Store) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::persist::fixture::{FlakyDisk, TIMEOUT, serve, start_on};
-    use dcache_cluster::metadata::Metadata;
+    use crate::persist::fixture::{TIMEOUT, serve, start_on};
     use dcache_core::{ListenerKind, ReplyOutcome, Session, Step};
+    use dcache_fixture::disk::FlakyDisk;
     use dcache_protocol::{Consistency, Persist};
     use dcache_replication::commit_wait::HeldReplies;
     use dcache_replication::disk_writes::Until;

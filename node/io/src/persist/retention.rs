@@ -4,11 +4,11 @@
 //! (`persistence.md`) lists every case. Flushes remove files too; see `recorder.rs`.
 
 use super::Store;
-use super::dir::{KEPT_DIR, StoreDir};
-use super::file::FileSummary;
 use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::{NodeId, PartitionId};
+use dcache_storage::manifest::{Entry, Manifest};
+use dcache_storage::{ALL_SLOTS, KEPT_DIR};
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -32,7 +32,7 @@ impl Store {
 
         ((is_periodic && !keeps_a_holder) || (is_clean && self.locked.is_none()))
             && !self.core.replicator().is_based(partition)
-            && !self.dir.has_durable_file(partition)
+            && !self.dir.has_durable_file(partition.slots(metadata.partitions))
             && self.core.replicator().has_entries(partition)
     }
 
@@ -41,15 +41,15 @@ impl Store {
         self.dir.note_kept();
     }
 
-    /// Deletes all partition files and stops writing. Called when the node has been removed from its cluster.
+    /// Deletes all saved keys and stops writing. Called when the node has been removed from its cluster.
     pub fn drop_all(&self) {
         self.is_ending.store(true, Relaxed);
         self.abandon_chain();
-        self.dir.forget(None);
+        self.discard_all();
         self.sweep();
     }
 
-    /// Forgets all files if the operator has turned persistence off at run time.
+    /// Discards all saved keys if the operator has turned persistence off at run time.
     pub(super) fn drop_if_turned_off(&self, metadata: &Metadata) {
         if (metadata.persists() || metadata.is_formed()) && !self.saves_only_some_keys(metadata) {
             self.is_load_only.store(false, Relaxed);
@@ -58,10 +58,16 @@ impl Store {
             return;
         }
 
-        if self.release_standalone_files(metadata).is_ok() {
-            // Flushes are not recorded while persistence is off, so rule out the files of absent nodes now.
-            self.record_flush(metadata, false);
-            self.dir.forget(None);
+        // Flushes are not recorded while persistence is off, so rule out the files of absent nodes now.
+        self.discard_all();
+        self.record_flush(metadata, false);
+    }
+
+    fn discard_all(&self) {
+        self.dir.discard(ALL_SLOTS, None);
+
+        if let Err(error) = self.dir.remove_remains() {
+            tracing::warn!("cannot remove the damaged files in {}: {error}", self.dir.path().display());
         }
     }
 
@@ -72,10 +78,7 @@ impl Store {
             return Ok(());
         }
 
-        let kept = match self.dir.has_log() {
-            true => self.dir.keep_all(),
-            false => self.dir.files().into_keys().try_for_each(|partition| self.dir.keep_copy(partition)),
-        };
+        let kept = self.dir.keep();
         kept.map_err(|error| io::Error::other(format!("cannot keep the earlier files in {KEPT_DIR}/: {error}")))?;
 
         self.is_load_only.store(false, Relaxed);
@@ -88,78 +91,59 @@ impl Store {
         !metadata.is_formed() && self.rules(metadata).is_some_and(|rules| rules.has_off)
     }
 
-    /// Forgets the files of partitions that other nodes now hold, or whose data has been given up.
-    pub(super) fn drop_superseded(&self, metadata: &Metadata) -> io::Result<()> {
-        self.release_standalone_files(metadata)?;
+    /// Discards the states of partitions that other nodes now hold, or whose data has been given up.
+    pub(super) fn drop_superseded(&self, metadata: &Metadata) {
+        if !metadata.is_formed() {
+            return;
+        }
 
         let me = self.core.config().member();
-        if let Some(cluster) = metadata.cluster_id {
-            if self.dir.has_standalone_log() {
-                self.abandon_chain();
-                self.dir.forget(None);
-            }
+        let is_superseded = |entry: &Entry, config: &Configuration| {
+            let is_holder = config.replicas.contains(&me.node);
 
-            for FileSummary { head, .. } in self.dir.files().into_values() {
-                let config = metadata.table.get(head.partition.index());
-                let is_needed = head.cluster == cluster
-                    && config.is_some_and(|config| {
-                        config.is_in_file_of(head.generation) && config.replicas.contains(&me.node)
-                    });
-                // The node may already hold a partition that `metadata` does not give it.
-                if !is_needed && !self.core.replicator().is_based(head.partition) {
-                    self.dir.forget(Some(head.partition));
-                }
+            // An unreadable file is obsolete once its partition is served, and this node is in sync or not needed.
+            match entry.unreadable() {
+                Some(_) => config.primary.is_some() && (config.in_sync.contains(&me) || !is_holder),
+                None => entry.fault.is_none() && !(is_holder && config.is_in_file_of(entry.head.generation)),
             }
-        }
-
-        // An unreadable file is obsolete once its partition is served, and this node is in sync or not needed.
-        let is_obsolete = |config: &Configuration| {
-            config.primary.is_some() && (config.in_sync.contains(&me) || !config.replicas.contains(&me.node))
         };
-        for partition in self.dir.unreadable().into_keys() {
-            if metadata.table.get(partition.index()).is_some_and(is_obsolete) {
-                self.dir.forget(Some(partition));
+
+        for (partition, entry) in self.dir.entries(metadata.partitions) {
+            // The node may already hold a partition that `metadata` does not give it.
+            if is_superseded(&entry, &metadata.table[partition.index()]) && !self.core.replicator().is_based(partition)
+            {
+                self.dir.discard(partition.slots(metadata.partitions), None);
             }
         }
+    }
+
+    /// Removes the states that do not belong to `cluster`. Those from before the node joined it are preserved, unless the
+    /// node had loaded them. It could then join only because they were empty, or because of `--drop-keys`.
+    pub(super) fn release_standalone_files(&self, cluster: NodeId) -> io::Result<()> {
+        let has_standalone_log = |manifest: &Manifest| manifest.log.as_ref().is_some_and(|chain| !chain.is_of_member);
+        let has_others = |manifest: &Manifest| manifest.entries.values().any(|entry| entry.head.cluster != cluster);
+        if !self.dir.manifest(|it| has_standalone_log(it) || has_others(it) || it.checkpoint.is_some()) {
+            return Ok(());
+        }
+
+        let node = self.core.config().id;
+        let has_own = self.dir.manifest(|manifest| manifest.entries.values().any(|entry| entry.head.cluster == node));
+        if has_own && !self.was_standalone.load(Relaxed) {
+            self.dir.keep()?;
+            tracing::warn!("the keys that this node saved before it joined the cluster were moved to {KEPT_DIR}/");
+        }
+
+        if self.dir.manifest(has_standalone_log) {
+            self.abandon_chain();
+        }
+        self.dir.update(|manifest, _| {
+            manifest.entries.retain(|entry| entry.head.cluster == cluster);
+            manifest.checkpoint = None;
+
+            if has_standalone_log(manifest) {
+                manifest.set_log(None);
+            }
+        });
         Ok(())
     }
-
-    /// Preserves a file with keys that were not loaded. A failure is reported, but does not block the other keys.
-    pub(super) fn keep_copy(&self, partition: PartitionId) {
-        if let Err(error) = self.dir.keep_copy(partition) {
-            self.counts.errors.fetch_add(1, Relaxed);
-            tracing::error!("cannot keep the file of partition {} in {KEPT_DIR}/: {error}", partition.0);
-        }
-    }
-
-    /// Sets aside the files from before the node joined its cluster, unless it had loaded them. In that case it could
-    /// join only because they were empty, or because the operator passed `--drop-keys`.
-    pub(super) fn release_standalone_files(&self, metadata: &Metadata) -> io::Result<()> {
-        match metadata.cluster_id {
-            Some(cluster) if !self.was_standalone.load(Relaxed) => keep_standalone_files(&self.dir, cluster, true),
-            _ => Ok(()),
-        }
-    }
-}
-
-/// Moves the files that the node wrote before it joined `cluster` to [`KEPT_DIR`].
-pub(super) fn keep_standalone_files(dir: &StoreDir, cluster: NodeId, is_member: bool) -> io::Result<()> {
-    let has_log = is_member && dir.has_standalone_log();
-    if has_log {
-        dir.keep_all()?;
-        dir.forget(None);
-    }
-
-    let mut files = dir.files();
-    files.retain(|_, file| file.head.cluster != cluster);
-
-    for partition in files.keys() {
-        dir.keep_copy(*partition)?;
-        dir.forget(Some(*partition));
-    }
-
-    if has_log || !files.is_empty() {
-        tracing::warn!("the keys that this node saved before it joined the cluster were moved to {KEPT_DIR}/");
-    }
-    Ok(())
 }

@@ -1,60 +1,33 @@
 //! Recovery on a standalone node, which has no metadata log to record who last served a partition.
 //!
-//! A final file is complete until a later process accepts a write to its partition. Each process therefore lists in
-//! `unserved.json` the partitions that it has not changed, each with the process that did so last. It removes a
-//! partition from the list before it serves it, or, if the partition is clean, before its first write. Any other file
-//! is complete only if the writer of the list wrote it at shutdown. A start that fails early leaves the list as it is.
+//! A final entry has every acknowledged write until its partition accepts another. The node therefore commits the entry
+//! as no longer final before it serves the partition, or, if the partition is clean, before its first write. A start that
+//! fails early leaves the entries as they are.
 
 use super::Store;
-use dcache_base::disk::unless_missing;
-use dcache_cluster::disk_recovery::{FileState, StoredPartition};
+use super::schedule::is_loading;
 use dcache_cluster::events::NewEvent;
 use dcache_cluster::failover::{DiskRecovery, Member};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::control::{EventKind, Severity};
 use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::{Incarnation, PartitionId};
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::sync::atomic::AtomicBool;
+use dcache_storage::manifest::{Entry, Manifest};
 use std::sync::atomic::Ordering::Relaxed;
 
-pub(super) const UNSERVED_FILE: &str = "unserved.json";
-
-/// The contents of `unserved.json`.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct UnservedFile {
-    written_by: Incarnation,
-    /// The partitions that the writer has not changed, each with the process that did so last.
-    partitions: Vec<(PartitionId, Incarnation)>,
-}
-
-/// This process's entries of `unserved.json`.
-#[derive(Debug, Default)]
-pub(super) struct UnservedList {
-    /// LOCK: held while the file is written, and taken after `writing`.
-    entries: Mutex<BTreeMap<PartitionId, Incarnation>>,
-    /// Set if the previous list could not be read, which locks the store. That list must not be replaced.
-    is_unreadable: AtomicBool,
-    /// Whether the last attempt to mark partitions dirty has failed.
-    is_failing: AtomicBool,
-}
-
 /// Marks the persisted partitions of a standalone node for recovery, so that they are loaded before they are served.
-/// `before` is the incarnation of the previous process.
-pub fn recover_standalone(store: &Store, metadata: &mut Metadata, before: Option<Incarnation>) {
+pub fn recover_standalone(store: &Store, metadata: &mut Metadata) {
     if metadata.is_formed() || !store.is_registered(metadata) {
         return;
     }
-
     store.was_standalone.store(true, Relaxed);
+    store.place_earlier_entries(metadata);
+
     if !metadata.persists() {
         if store.dir.is_empty() {
             return;
         }
+
         store.is_load_only.store(true, Relaxed);
         tracing::warn!(
             "persistence is off, but {} has saved keys: they are loaded at every start, and changes to them are not \
@@ -63,176 +36,100 @@ pub fn recover_standalone(store: &Store, metadata: &mut Metadata, before: Option
         );
     }
 
-    let read = store.disk.read(&store.data_dir.join(UNSERVED_FILE));
-    store.unserved.is_unreadable.store(read.is_err() && store.locked.is_some(), Relaxed);
-
-    // Without the list, only the files of the previous process are complete.
-    let file = read.ok().flatten().and_then(|bytes| serde_json::from_slice::<UnservedFile>(&bytes).ok());
-    let before = file.as_ref().map(|file| file.written_by).or(before);
-    let served_by: BTreeMap<PartitionId, Incarnation> = file.into_iter().flat_map(|file| file.partitions).collect();
-
     let member = store.core.config().member();
-    let mut stored = store.stored();
-    // A partition that was empty at shutdown is served at once.
-    stored.retain(|file| (file.state == FileState::Intact && !file.is_empty) || file.state == FileState::Unreadable);
-    let partitions: Vec<PartitionId> = match store.dir.has_log() {
-        true => (0..metadata.partitions).map(PartitionId).collect(),
-        false => stored.iter().map(|file| file.partition).collect(),
-    };
+    let entries = store.dir.entries(metadata.partitions);
+    let is_all_due = store.dir.unread().is_some() || store.awaits_seal();
 
-    for partition in partitions {
-        if let Some(config) = metadata.table.get_mut(partition.index()) {
-            let incarnation = served_by.get(&partition).copied().or(before).unwrap_or_default();
-            config.in_sync = vec![Member { node: member.node, incarnation }];
-            // Completeness is decided when the file is read, because it may be unreadable now.
+    for (partition, config) in (0..).map(PartitionId).zip(metadata.table.iter_mut()) {
+        if is_all_due || entries.get(&partition).is_some_and(|entry| entry.damage().is_none()) {
+            config.in_sync = vec![Member { node: member.node, incarnation: Incarnation::default() }];
             config.primary = None;
+
+            // Completeness is decided when the state is read.
             config.disk_recovery = Some(DiskRecovery { member, is_complete: false });
         }
     }
 
-    store.record_all_unserved(metadata, false);
-    store.report_return_to_save(metadata, &stored);
-}
-
-/// Returns whether a standalone node's file has every acknowledged write. Valid until its partition is served.
-fn is_complete(metadata: &Metadata, file: &StoredPartition) -> bool {
-    let holder = metadata.table.get(file.partition.index()).and_then(|config| config.in_sync.first());
-    holder.is_some_and(|holder| file.has_state_of(holder.node, *holder))
+    store.report_return_to_save(metadata);
 }
 
 impl Store {
-    /// Returns the partitions of a standalone node whose files contain every acknowledged write.
-    pub(super) fn complete_standalone(&self, metadata: &Metadata) -> Vec<PartitionId> {
-        let complete = self.stored().into_iter().filter(|file| is_complete(metadata, file));
-        complete.map(|file| file.partition).collect()
-    }
-
-    /// Returns the process whose final state a clean partition of a standalone node has.
-    pub(super) fn standalone_origin(&self, partition: PartitionId) -> Option<Member> {
-        let incarnation = *self.unserved.entries.lock().get(&partition)?;
-        Some(Member { node: self.core.config().id, incarnation })
-    }
-
     /// Returns whether this is a standalone node that would start empty after a crash.
     pub(super) fn has_nothing_to_reload(&self, metadata: &Metadata) -> bool {
         !metadata.is_formed()
             && metadata.saves_only_at_stop()
-            && !self.dir.has_log()
-            && metadata.table.iter().all(|config| config.disk_recovery.is_none())
+            && !self.dir.manifest(Manifest::has_log)
+            && !is_loading(metadata)
             && self.core.replication().clean.is_empty()
     }
 
     /// Records an event if a crash returns namespaces with an interval to their last save.
-    fn report_return_to_save(&self, metadata: &mut Metadata, stored: &[StoredPartition]) {
-        // The files of a checkpoint are not final even after a graceful shutdown.
-        if self.dir.has_log() || self.rules(metadata).is_none_or(|rules| rules.every_ms.is_none()) {
+    fn report_return_to_save(&self, metadata: &mut Metadata) {
+        // Operators expect that of Redis's save points.
+        let has_interval = self.rules(metadata).is_some_and(|rules| rules.every_ms.is_some());
+        if !has_interval || metadata.has_write_log() || self.core.saves().interval_ms().is_some() {
             return;
         }
 
-        let is_old = |file: &&StoredPartition| file.state == FileState::Intact && !is_complete(metadata, file);
-        let ages_ms: Vec<u64> = stored.iter().filter(is_old).map(|file| file.age_ms).collect();
-        let Some(oldest_ms) = ages_ms.iter().max() else { return };
+        let entries = self.dir.entries(metadata.partitions);
+        let is_old = |entry: &&Entry| entry.file.is_some() && entry.fault.is_none() && !entry.is_final();
+        let times_ms: Vec<u64> = entries.values().filter(is_old).map(|entry| entry.head.written_unix_ms).collect();
+        let Some(oldest_ms) = times_ms.iter().min() else { return };
 
         let name = &metadata.nodes[&self.core.config().id].name;
         let event = NewEvent {
             level: Severity::Warning,
-            count: ages_ms.len() as u64,
-            detail: format!("with data up to {} old", format_duration_ms(*oldest_ms)),
+            count: times_ms.len() as u64,
+            detail: format!("with data up to {} old", format_duration_ms(self.unix_ms().saturating_sub(*oldest_ms))),
             ..NewEvent::of_node(EventKind::RecoveredFromDisk, name)
         };
         metadata.events.record(self.unix_ms(), event);
     }
 
-    /// Lists every partition that is waiting for recovery. Call this only while no requests run. `has_changes`
-    /// means that this process is about to save keys that differ from their files.
-    pub(super) fn record_all_unserved(&self, metadata: &Metadata, has_changes: bool) {
-        let mut entries = self.unserved.entries.lock();
-        for (partition, config) in (0..).map(PartitionId).zip(metadata.table.iter()) {
-            if let Some(holder) = config.in_sync.first().filter(|_| config.disk_recovery.is_some()) {
-                entries.insert(partition, holder.incarnation);
-            }
-        }
-
-        if let Err(error) = self.write_unserved(&entries, has_changes) {
-            tracing::warn!("cannot write {UNSERVED_FILE}: {error}");
-        }
-    }
-
-    /// Marks loaded partitions as clean, or removes them from the list. Returns `false` if they must not be served.
+    /// Marks loaded partitions as clean, or their entries as no longer final. Returns `false` if they must not be served.
     pub(super) fn record_serving(&self, metadata: &Metadata, serving: &[PartitionId]) -> bool {
-        // LOCK: the list that is written at shutdown must be the last one.
+        // LOCK: the shutdown's changes must be the last.
         let _writing = self.writing.lock();
         if self.is_ending.load(Relaxed) {
             return false;
         }
 
-        let is_clean = |file: &StoredPartition| !file.is_empty && is_complete(metadata, file);
-        let files = self.intact().into_iter().filter(|_| metadata.has_stop_namespace());
-        let clean: BTreeSet<PartitionId> = files.filter(is_clean).map(|file| file.partition).collect();
+        let entries = self.dir.entries(metadata.partitions);
+        let mut outdated = Vec::new();
 
-        let mut entries = self.unserved.entries.lock();
-        let mut accepts_writes = false;
         for partition in serving {
-            // A partition that an earlier call has dropped from the list may have accepted writes since.
-            let is_clean = clean.contains(partition) && entries.contains_key(partition);
+            let entry = entries.get(partition).filter(|entry| entry.head.is_final);
+            let is_whole = |entry: &Entry| entry.is_final() && entry.fault.is_none() && entry.file.is_some();
+            let is_clean = metadata.has_stop_namespace() && entry.is_some_and(is_whole);
+
             self.core.replication().clean.set(partition.slots(metadata.partitions), is_clean);
-            if !is_clean {
-                entries.remove(partition);
-                accepts_writes = true;
-            }
+            outdated.extend((entry.is_some() && !is_clean).then_some(*partition));
         }
 
-        let report = |error: &io::Error| {
+        self.outdate(metadata, &outdated);
+        let committed = if self.has_uncommitted_marks.load(Relaxed) { self.dir.commit() } else { Ok(()) };
+        self.has_uncommitted_marks.store(committed.is_err(), Relaxed);
+
+        if let Err(error) = &committed {
             tracing::error!("cannot serve the loaded partitions, because the data directory is not writable: {error}");
-        };
-        self.write_unserved(&entries, accepts_writes).inspect_err(report).is_ok()
+        }
+        committed.is_ok()
     }
 
-    /// Removes clean partitions from the list, and then lets them accept writes.
-    pub(super) fn record_dirty(&self, partitions: &BTreeSet<PartitionId>) {
-        let is_clean = |partition: &PartitionId| self.core.replicator().is_clean(*partition);
-        let metadata = &self.core.view().metadata;
-        if !partitions.iter().any(is_clean) || metadata.is_formed() {
+    /// Marks the entries of `partitions` as no longer final. They may accept writes once the manifest is committed.
+    pub(super) fn outdate(&self, metadata: &Metadata, partitions: &[PartitionId]) {
+        if partitions.is_empty() {
             return;
         }
 
-        let mut entries = self.unserved.entries.lock();
-        entries.retain(|partition, _| !partitions.contains(partition));
-
-        let written = self.write_unserved(&entries, true);
-        let was_failing = self.unserved.is_failing.swap(written.is_err(), Relaxed);
-        match written {
-            Ok(()) => {
-                for partition in partitions {
-                    self.core.replication().clean.set(partition.slots(metadata.partitions), false);
+        self.has_uncommitted_marks.store(true, Relaxed);
+        self.dir.update(|manifest, _| {
+            for partition in partitions {
+                for entry in manifest.entries.values_in(partition.slots(metadata.partitions)) {
+                    entry.head.is_final = false;
                 }
             }
-            Err(error) if !was_failing => {
-                self.counts.errors.fetch_add(1, Relaxed);
-                tracing::error!(
-                    "refusing writes that a restart would undo, because {UNSERVED_FILE} cannot be changed: {error}"
-                );
-            }
-            Err(_) => {}
-        }
-    }
-
-    /// Replaces the list. If that fails, as on a full disk, and the old list `is_outdated`, removes it, so that no
-    /// earlier file counts as complete.
-    fn write_unserved(&self, entries: &BTreeMap<PartitionId, Incarnation>, is_outdated: bool) -> io::Result<()> {
-        if self.unserved.is_unreadable.load(Relaxed) {
-            return Ok(());
-        }
-
-        let path = self.data_dir.join(UNSERVED_FILE);
-        let partitions = entries.iter().map(|(partition, incarnation)| (*partition, *incarnation)).collect();
-        let file = UnservedFile { written_by: self.core.config().incarnation, partitions };
-        if self.disk.replace(&path, "tmp", &serde_json::to_vec(&file)?).is_ok() || !is_outdated {
-            return Ok(());
-        }
-
-        unless_missing(self.disk.remove_file(&path))?;
-        self.disk.sync_dir(&self.data_dir)
+        });
     }
 }
 
@@ -286,7 +183,7 @@ mod tests {
         assert_eq!(serve(&store, &metadata, "SET k old\r\n"), "+OK\r\n");
         store.write_last(&metadata, TIMEOUT).expect("the keys are saved");
 
-        // Process 2 has replaced the incarnation in `node.json`, but never opened the store.
+        // Process 2 has never opened the store.
         let (store, metadata) = start(dir.path(), 3);
         assert_eq!(serve(&store, &metadata, "GET k\r\n"), "$3\r\nold\r\n");
     }
@@ -307,14 +204,14 @@ mod tests {
     }
 
     #[test]
-    fn process_that_cannot_write_its_list_keeps_keys() {
+    fn process_that_cannot_commit_keeps_keys() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (store, metadata) = start(dir.path(), 1);
         assert_eq!(serve(&store, &metadata, "SET k old\r\n"), "+OK\r\n");
         store.write_last(&metadata, TIMEOUT).expect("the keys are saved");
 
-        let obstacle = dir.path().join(UNSERVED_FILE).with_extension("tmp");
-        std::fs::create_dir(&obstacle).expect("the name is free");
+        let obstacle = dir.path().join("store/manifest.1");
+        std::fs::remove_file(&obstacle).and_then(|()| std::fs::create_dir(&obstacle)).expect("the name is free");
         let (store, metadata) = start(dir.path(), 2);
         assert_eq!(serve(&store, &metadata, "GET k\r\n"), "$3\r\nold\r\n");
         store.write_last(&metadata, Duration::ZERO).expect("nothing is saved");

@@ -1,16 +1,17 @@
 //! Loads the saved keys of a stopped standalone node into a private node, so that they can be exported.
 //!
-//! This is the recovery of a normal start, on a disk that keeps all changes in memory (`overlay.rs`). The private node
+//! This is the recovery of a normal start, on a disk that keeps all changes in memory ([`OverlayDisk`]). The private node
 //! has no listeners.
 
-use super::dir::STORE_DIR;
-use super::overlay::OverlayDisk;
-use super::{KeySource, Store, recover_standalone};
+use super::{Store, recover_standalone};
 use crate::sys::{os, process};
 use dcache_cluster::metadata::Metadata;
 use dcache_core::{Clock, Config, Node, Session, Step};
 use dcache_protocol::compression::Compress;
 use dcache_protocol::{Consistency, Eviction, Incarnation, NodeRecord, Persist};
+use dcache_storage::directory::Owners;
+use dcache_storage::manifest::Entry;
+use dcache_storage::{KeySource, OverlayDisk, STORE_DIR};
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -31,7 +32,8 @@ pub struct StoppedNode {
 impl StoppedNode {
     /// Loads all saved keys, or returns the reason why that is not possible.
     ///
-    /// `metadata` is the state with which the process `me` would start, and `before` is the previous process.
+    /// `metadata` is the state with which the process `me` would start, and `before` is the last process of an earlier
+    /// release.
     pub fn load(
         data_dir: &Path,
         me: &NodeRecord,
@@ -59,17 +61,18 @@ impl StoppedNode {
         let core = Node::new(private_config(me), Arc::new(metadata.clone()));
 
         let disk = OverlayDisk::new(data_dir, STORE_DIR).map_err(|error| error.to_string())?;
-        let store = Store::open_on(Arc::new(disk), core.clone(), data_dir, me.id, keys).map_err(|it| it.to_string())?;
+        let owners = Owners { node: me.id, cluster: None, earlier_process: before };
+        let store =
+            Store::open_on(Arc::new(disk), core.clone(), data_dir, owners, keys).map_err(|it| it.to_string())?;
 
-        if store.dir.is_empty() && store.dir.damaged().is_empty() {
+        if store.dir.is_empty() {
             return Err("it has no saved keys".into());
         }
-
-        if store.dir.has_member_log() {
+        if store.dir.manifest(|manifest| manifest.log.as_ref().is_some_and(|chain| chain.is_of_member)) {
             return Err("it has the write log of a cluster".into());
         }
 
-        recover_standalone(&store, &mut metadata, before);
+        recover_standalone(&store, &mut metadata);
         store.load_all(metadata)?;
         Ok(StoppedNode { core, _store: store })
     }
@@ -127,13 +130,15 @@ impl Store {
         self.core.publish(Arc::new(metadata.clone()), None);
         self.core.maintain(0, 1);
 
-        self.read_due(&metadata);
+        if self.seal_log(&metadata) {
+            self.read_due(&metadata);
+        }
 
         if let Some(why) = self.unreadable() {
             return Err(why);
         }
-        if let Some(partition) = self.dir.damaged().first() {
-            return Err(format!("the file {STORE_DIR}/{:05}.part is damaged", partition.0));
+        if let Some(why) = self.dir.manifest(|it| it.entries.values().find_map(Entry::damage).map(String::from)) {
+            return Err(why);
         }
         if self.counts.errors.load(Relaxed) > 0 {
             return Err("some of its files cannot be read".into());

@@ -3,23 +3,21 @@
 //! | cause | effect | once the cause is fixed |
 //! |---|---|---|
 //! | an I/O error on a partition file | that partition waits | the file is used |
-//! | an I/O error on the write log, or on any file if there is a log | all partitions wait | they are loaded |
+//! | an I/O error on the write log, or on any file of a standalone node's state | all partitions wait | they are loaded |
 //! | no key, or an I/O error on a file that all partitions need | the store is *locked* | the node must restart |
 //!
 //! A locked store neither loads nor writes partitions. Only [`Store::discard_unreadable`] gives the files up.
 
 use super::Store;
-use super::dir::StoreDir;
-use super::empty::{EMPTY_FILE, EmptyRecords};
-use super::invalidation_log::InvalidationLog;
-use super::key::KeySource;
-use super::seal::{self, KEYS_FILE, SecretKey};
-use super::standalone::UNSERVED_FILE;
 use dcache_base::disk::{Disk, unless_missing};
 use dcache_cluster::disk_recovery::lost;
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::PartitionId;
 use dcache_replication::saving::Savable;
+use dcache_storage::invalidation_log::InvalidationLog;
+use dcache_storage::manifest::{Entry, Manifest};
+use dcache_storage::seal::{self, KEYS_FILE, SecretKey};
+use dcache_storage::{Directory, KeySource};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
@@ -43,19 +41,16 @@ pub(super) struct Unlocked {
 pub(super) fn unlock(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
-    dir: &StoreDir,
-    empty: &EmptyRecords,
+    dir: &Directory,
     keys: &[KeySource],
 ) -> Result<Unlocked, String> {
-    // Load both, because a locked store reports their partitions too.
-    dir.load_last().and(empty.load())?;
-    let manifest = dir.load_manifest()?;
-    disk.read(&data_dir.join(UNSERVED_FILE)).map_err(|error| format!("{UNSERVED_FILE}: {error}"))?;
+    if let Some(why) = dir.unread() {
+        return Err(why);
+    }
 
     let masters = keys.iter().map(KeySource::read).collect::<Result<Vec<SecretKey>, String>>()?;
-    let is_encrypted = dir.files().values().any(|known| known.head.salt.is_some())
-        || manifest.is_some_and(|manifest| manifest.is_encrypted);
-    let key = seal::data_key(&**disk, data_dir, &masters, is_encrypted)?;
+    let key = seal::data_key(&**disk, data_dir, &masters, dir.is_encrypted())?;
+
     let invalidations = InvalidationLog::new(disk.clone(), data_dir, key.clone()).read();
     Ok(Unlocked { key, invalidations: invalidations.map_err(|error| format!("the invalidation log: {error}"))? })
 }
@@ -63,32 +58,33 @@ pub(super) fn unlock(
 impl Store {
     /// Returns the reason why some or all files cannot be read, if so.
     pub fn unreadable(&self) -> Option<String> {
-        let files = self.dir.unreadable();
-        let is_unlockable = self.is_unlockable.load(Relaxed);
-        match (&self.locked, files.values().next()) {
-            (Some(why), _) if is_unlockable => Some(format!("{why}; this has been fixed, so restart the node")),
-            (Some(why), _) => Some(why.clone()),
-            (None, Some(why)) if files.len() > 1 => Some(format!("{why}, and {} more", files.len() - 1)),
-            (None, why) => why.cloned().or_else(|| self.unreadable_log()),
+        if let Some(why) = &self.locked {
+            let hint = if self.is_unlockable.load(Relaxed) { "; this has been fixed, so restart the node" } else { "" };
+            return Some(format!("{why}{hint}"));
         }
+
+        let of_files = self.dir.manifest(|manifest| {
+            let mut reasons = manifest.entries.values().filter_map(Entry::unreadable);
+            let why = reasons.next()?;
+
+            match reasons.count() {
+                0 => Some(why.into()),
+                more => Some(format!("{why}, and {more} more")),
+            }
+        });
+        of_files.or_else(|| self.sealing.failure())
     }
 
-    /// Returns the partitions that may be on this disk but cannot be loaded.
-    pub(super) fn unreadable_partitions(&self) -> BTreeSet<PartitionId> {
-        let mut partitions: BTreeSet<PartitionId> = self.dir.unreadable().into_keys().collect();
-        if self.locked.is_some() {
-            partitions.extend(self.dir.files().into_keys());
-            if let Some(last) = self.dir.last() {
-                partitions.extend(last.entries().map(|(_, entry)| entry.partition));
-            }
+    /// Returns those of `count` partitions that may be on this disk but cannot be loaded.
+    pub(super) fn unreadable_partitions(&self, count: u16) -> BTreeSet<PartitionId> {
+        let is_state_blocked = self.dir.manifest(Manifest::is_one_state) && self.unreadable().is_some();
+        if is_state_blocked || self.awaits_seal() || self.dir.unread().is_some() {
+            return (0..count).map(PartitionId).collect();
         }
 
-        // The log spans all partitions.
-        let is_blocked = self.dir.has_log() && !self.dir.has_member_log() && self.unreadable().is_some();
-        if is_blocked || self.awaits_fold() {
-            partitions.extend((0..self.file_count(&self.core.view().metadata)).map(PartitionId));
-        }
-        partitions
+        let mut entries = self.dir.entries(count);
+        entries.retain(|_, entry| entry.unreadable().is_some() || (self.locked.is_some() && entry.fault.is_none()));
+        entries.into_keys().collect()
     }
 
     /// Tries the key and the unreadable files again, at most once per [`RETRY_INTERVAL`].
@@ -104,18 +100,16 @@ impl Store {
 
         if self.locked.is_some() {
             if !self.is_unlockable.load(Relaxed) {
-                let unlocked = unlock(&self.disk, &self.data_dir, &self.dir, &self.empty, &self.keys);
-                self.is_unlockable.store(unlocked.is_ok(), Relaxed);
+                let is_read = self.dir.retry().is_ok();
+                self.is_unlockable
+                    .store(is_read && unlock(&self.disk, &self.data_dir, &self.dir, &self.keys).is_ok(), Relaxed);
             }
             return;
         }
 
-        self.retry_log();
-        for partition in self.dir.unreadable().into_keys() {
-            if let Some(known) = self.dir.retry(partition) {
-                tracing::info!("the file of partition {} is readable again", partition.0);
-                self.core.invalidator().advance_invalidation_clock(known.head.logical_time);
-            }
+        let count = self.dir.retry_files();
+        if count > 0 {
+            tracing::info!(files = count, "saved keys are readable again");
         }
     }
 
@@ -137,21 +131,16 @@ impl Store {
     /// Deletes the files that cannot be read, which are all files if the store is locked. Returns the number of
     /// partitions that are given up.
     pub fn discard_unreadable(&self) -> io::Result<usize> {
-        let partitions = self.unreadable_partitions();
+        let partitions = self.unreadable_partitions(self.core.view().metadata.partitions);
+
         if self.locked.is_some() {
-            self.dir.forget(None);
-            self.dir.remove_forgotten()?;
+            self.dir.reset()?;
             self.invalidations.end()?;
-            let is_empty_unreadable = self.empty.load().is_err();
-            for name in [KEYS_FILE, UNSERVED_FILE].into_iter().chain(is_empty_unreadable.then_some(EMPTY_FILE)) {
-                unless_missing(self.disk.remove_file(&self.data_dir.join(name)))?;
-            }
+            unless_missing(self.disk.remove_file(&self.data_dir.join(KEYS_FILE)))?;
         } else {
-            for partition in self.dir.unreadable().into_keys() {
-                self.dir.forget(Some(partition));
-            }
-            self.dir.remove_forgotten()?;
-            self.discard_rest_of_log();
+            self.dir.update(|manifest, _| manifest.entries.retain(|entry| entry.unreadable().is_none()));
+            self.dir.commit()?;
+            self.sealing.accept_loss();
         }
 
         tracing::warn!(partitions = partitions.len(), "discarded the unreadable files at an operator's request");

@@ -1,33 +1,21 @@
 //! The write log on disk, and the `log` and `log-sync` threads.
 //!
-//! ```text
-//! store/log.json           names the chain, and the offset at which replay starts
-//! store/CHAIN-OFFSET.log   a segment: the records from that offset on
-//! ```
-//!
-//! A *chain* is a stretch of the log without gaps. It begins with a checkpoint (`checkpoint.rs`), and counts only once
-//! the manifest names it. It is then *live*, unless it was only the window of one save.
-//!
-//! A standalone node replays the log at startup (`write_log/recovery.rs`). A cluster member folds it into its files
-//! (`write_log/fold.rs`), and has its own kind of checkpoint (`write_log/bases.rs`).
+//! A *chain* is a stretch of the log without gaps, in one or more segments. It begins with a checkpoint or a recovery, and
+//! counts only once the manifest names it. It is then *live*, unless it was only the window of one save.
 //!
 //! A failed write is repeated in a new segment. A failed sync ends the chain, because the kernel may have dropped the
 //! pages. Writes are then refused until a checkpoint has begun a new one.
 
-mod bases;
-mod fold;
-pub(super) mod manifest;
-pub(super) mod pacing;
-mod recovery;
-pub(super) mod segment;
-
 use super::Store;
+use super::checkpoint::METADATA_RESERVE;
+use super::pacing::LogLimit;
 use crate::event_loop::unpark_later;
 use dcache_base::disk::FileWriter;
+use dcache_protocol::Epoch;
 use dcache_replication::write_log::{Batch, Durability, WriteLog};
-use manifest::Manifest;
+use dcache_storage::manifest;
+use dcache_storage::segment::{SegmentId, SegmentWriter};
 use parking_lot::Mutex;
-use segment::{SegmentId, SegmentWriter};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -63,21 +51,7 @@ pub(super) struct LogWriter {
     is_live: AtomicBool,
     /// Monotonic time of the last sync.
     synced_at: Mutex<Duration>,
-    /// The reason why the log cannot be replayed. No partition is loaded meanwhile.
-    unreadable: Mutex<Option<String>>,
-    /// Whether the operator has given up the part of the log that cannot be read.
-    is_rest_discarded: AtomicBool,
-    /// Whether the log on disk is that of a cluster member's previous process.
-    awaits_fold: AtomicBool,
-    limit: pacing::LogLimit,
-}
-
-impl LogWriter {
-    /// Starts without a chain. `manifest` is that of the previous process.
-    pub fn new(manifest: Option<&Manifest>) -> LogWriter {
-        let awaits_fold = AtomicBool::new(manifest.is_some_and(|manifest| manifest.member.is_some()));
-        LogWriter { awaits_fold, ..LogWriter::default() }
-    }
+    pub limit: LogLimit,
 }
 
 /// The end of the log.
@@ -230,13 +204,12 @@ impl Store {
         let is_check_due =
             chain.segment.is_none() || batch.start / SPACE_CHECK_BYTES != batch.end() / SPACE_CHECK_BYTES;
         if is_check_due && self.write_log().is_of_member() {
-            self.dir.require_free_space(batch.bytes.len() as u64, bases::METADATA_RESERVE)?;
+            self.dir.require_free_space(batch.bytes.len() as u64, METADATA_RESERVE)?;
         }
 
         let mut segment = match chain.segment.take() {
             Some(segment) => segment,
             None => {
-                self.dir.reopen_log(chain.id)?;
                 chain.has_new_segment = true;
                 self.dir.create_segment(SegmentId { chain: chain.id, start: batch.start })?
             }
@@ -303,6 +276,7 @@ impl Store {
         tail.chain = None;
         tail.is_pending = false;
         self.log.is_live.store(false, Release);
+        self.dir.set_active_chain(None);
     }
 
     /// Ends the current chain, if any. The records from now on are dropped.
@@ -321,6 +295,7 @@ impl Store {
         let start = tail.batch.end();
 
         tail.chain = Some(Chain::new(chain, start));
+        self.dir.set_active_chain(Some(chain));
         SegmentId { chain, start }
     }
 
@@ -347,18 +322,36 @@ impl Store {
         Ok(self.log.tail.lock().chain(id)?.synced)
     }
 
-    /// Records in the manifest where a live log ends at shutdown.
-    pub(super) fn close_log(&self) -> io::Result<()> {
-        let Some(manifest) = self.dir.manifest().filter(|_| self.is_log_live()) else { return Ok(()) };
-        self.flush_chain(manifest.chain, false)?;
+    /// Returns the manifest's chain, if the log is live.
+    pub(super) fn live_chain(&self) -> Option<manifest::Chain> {
+        self.dir.manifest(|manifest| manifest.log.clone()).filter(|_| self.is_log_live())
+    }
 
-        // LOCK: no segment may be created meanwhile.
-        let mut tail = self.log.tail.lock();
-        let is_pending = tail.is_pending;
-        let chain = tail.chain(manifest.chain)?;
-        let is_closed = chain.synced == chain.written && !is_pending;
+    /// Returns the description of a standalone node's live chain that starts at `first`.
+    pub(super) fn new_chain(&self, first: SegmentId, synced: u64, rules: u32, epoch: Epoch) -> manifest::Chain {
+        manifest::Chain {
+            id: first.chain,
+            start: first.start,
+            synced,
+            is_live: true,
+            is_encrypted: self.dir.key().is_some(),
+            rules,
+            epoch,
+            writer: self.core.config().incarnation,
+            is_of_member: false,
+        }
+    }
 
-        self.dir.write_manifest(self.dir.epoch(), &Manifest { synced: chain.synced, is_closed, ..manifest })
+    /// Has the next commit state that the live chain is durable up to `synced`. Returns whether that is news.
+    pub(super) fn record_synced(&self, synced: u64) -> bool {
+        let Some(live) = self.live_chain().filter(|chain| chain.synced < synced) else { return false };
+
+        self.dir.update(|manifest, _| {
+            if let Some(chain) = manifest.log.as_mut().filter(|chain| chain.id == live.id) {
+                chain.synced = chain.synced.max(synced);
+            }
+        });
+        true
     }
 
     /// Puts the chain `id` into effect, once the manifest names it.

@@ -1,9 +1,9 @@
 //! Host metrics for `dcache doctor`: swap usage, CPU steal time and free disk space.
 
-use crate::persist::dir::free_in;
 use crate::sys::os::{self, Ticks};
 use crate::sys::process;
 use dcache_protocol::control::HostStats;
+use dcache_storage::space::free_in;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::time::Duration;

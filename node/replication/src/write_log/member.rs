@@ -1,7 +1,7 @@
 //! The write log of a cluster member, in which each partition has its own *stream* of records.
 //!
 //! ```text
-//!  Stopped ─ a save logs a start record ─► Started ─ its file is durable ─► Based
+//!  Stopped ─ a save notes its offset ─ ─► Started ─ its file is durable ─► Based
 //!     ▲                                                                      │
 //!     └──────────── the store is cleared, or the partition is dropped ───────┘
 //! ```
@@ -13,9 +13,9 @@
 //! A replica acknowledges an entry once it is written, or synced if any logged namespace is strong. A primary's commit
 //! waits in the same way. Entries of other namespaces are not logged, and wait only for earlier ones that are.
 
-use super::record::{self, Base, Start};
+use super::record;
 use super::waits::LOG;
-use super::{Durability, WriteLog};
+use super::{Durability, Link, WriteLog};
 use crate::commit_wait::CommitWait;
 use crate::effect::{self, Effect};
 use crate::{Partition, PartitionState, Replication, Replicator, round_records};
@@ -68,11 +68,12 @@ pub(crate) struct Stream {
     pending: VecDeque<(u64, u64)>,
 }
 
-/// A start record whose base is not durable yet.
+/// A base that is not durable yet.
 #[derive(Clone, Copy, Debug)]
 pub struct PendingBase {
+    /// The place from which the log continues the base.
+    pub link: Link,
     slots: SlotRange,
-    save: u64,
     stops: u64,
 }
 
@@ -430,52 +431,43 @@ impl Replicator<'_> {
         }
     }
 
-    /// Logs that a saved state is a base for the partition's later records. The caller holds the `state` lock.
+    /// Makes the state at `position` a base for the partition's later records. The caller holds the `state` lock.
     pub(crate) fn start_stream(
         &self,
         partition: &Partition,
         state: &mut PartitionState,
-        mut start: Start,
+        position: Position,
+        is_adopted: bool,
     ) -> PendingBase {
         let log = &self.replication.write_log;
-        let mut unapplied = Vec::new();
+        let mut link = Link { from: log.end(), position, is_lossy: false, is_adopted };
 
-        // The base lacks a replica's unapplied entries, which may have been acknowledged.
         if let Some(replica) = &state.replica {
-            start.position = replica.applied();
-            start.is_lossy = replica.is_lossy() && log.streams.may_evict.load(Relaxed);
-            unapplied = self.replication.logged_entries(&self.view(), replica, start.position);
-        }
+            link.position = replica.applied();
+            link.is_lossy = replica.is_lossy() && log.streams.may_evict.load(Relaxed);
 
-        log.append(false, |buffer| {
-            record::put_start(partition.slots, start, &mut buffer.bytes);
+            // The base lacks the unapplied entries, which may have been acknowledged.
+            let unapplied = self.replication.logged_entries(&self.view(), replica, link.position);
             if !unapplied.is_empty() {
-                put_entries(partition.slots, Some(start.position), &unapplied, &mut buffer.bytes);
+                let cut = Some(link.position);
+                log.append(false, |buffer| put_entries(partition.slots, cut, &unapplied, &mut buffer.bytes));
             }
-        });
+        }
 
         if state.stream.stage == Stage::Stopped {
             state.stream.stage = Stage::Started;
         }
-        PendingBase { slots: partition.slots, save: start.save, stops: state.stream.stops }
+        PendingBase { link, slots: partition.slots, stops: state.stream.stops }
     }
 
-    /// Logs that the partition continues from the file that has just been loaded.
-    pub fn adopt_file(&self, number: PartitionId, generation: u64, position: Position) -> Option<PendingBase> {
+    /// Makes the state at `position`, which has just been loaded, the partition's base.
+    pub fn adopt_state(&self, number: PartitionId, position: Position) -> Option<PendingBase> {
         let partition = self.replication.of(number)?;
-        let logical_time = self.file_invalidation_time(number);
-        let save = crate::saving::next_save();
 
-        let start = Start { save, base: Base::Adopted, generation, position, logical_time, is_lossy: false };
-        Some(self.start_stream(partition, &mut partition.state.lock(), start))
+        Some(self.start_stream(partition, &mut partition.state.lock(), position, true))
     }
 
-    /// Logs that a base has no keys, and therefore no file.
-    pub fn record_empty_base(&self, base: PendingBase) {
-        self.replication.write_log.append(false, |buffer| record::put_empty(base.slots, base.save, &mut buffer.bytes));
-    }
-
-    /// Reports that a base and its start record are durable. Call [`Replicator::confirm_logged`] afterwards.
+    /// Reports that a base and its link are durable. Call [`Replicator::confirm_logged`] afterwards.
     pub fn confirm_base(&self, base: PendingBase) {
         let Some((_, partition)) = self.replication.of_slot(base.slots.first.number()) else { return };
         let mut state = partition.state.lock();

@@ -13,9 +13,14 @@
 //! ```text
 //!  entry  4 │ slots │ id u64, or all ones │ position │ length u32 │ an effect, or a record of a round
 //!  cut    5 │ slots │ position                           the earlier entries beyond this position are void
+//!  stop   8 │ slots                                      later entries do not continue the earlier ones
+//! ```
+//!
+//! Release 0.3.0 also wrote these (`earlier.rs`):
+//!
+//! ```text
 //!  start  6 │ slots │ save u64 │ flags u8 │ generation u64 │ position │ invalidation time u64
 //!  empty  7 │ slots │ save u64                           that save has no keys, and no file
-//!  stop   8 │ slots                                      later entries do not continue the earlier ones
 //! ```
 //!
 //! Integers are little-endian, and effects are encoded as in `effect.rs`. The `id` of a mini-transaction is the offset
@@ -47,7 +52,7 @@ const LOSSY: u8 = 2;
 /// A decoded record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Record<'a> {
-    Effect { mini_transaction: Option<u64>, effect: (Tags<'a>, Effect<'a>) },
+    Effect { mini_transaction: Option<u64>, bytes: &'a [u8] },
     End { mini_transaction: u64 },
     Clock { logical_time: u64 },
     Stream { slots: SlotRange, record: StreamRecord<'a> },
@@ -132,23 +137,6 @@ pub(super) fn put_cut(slots: SlotRange, after: Position, out: &mut Vec<u8>) {
     put_position(after, out);
 }
 
-pub(super) fn put_start(slots: SlotRange, start: Start, out: &mut Vec<u8>) {
-    let adopted = if start.base == Base::Adopted { ADOPTED } else { 0 };
-    let lossy = if start.is_lossy { LOSSY } else { 0 };
-
-    put_head(START, slots, out);
-    out.put_u64_le(start.save);
-    out.put_u8(adopted | lossy);
-    out.put_u64_le(start.generation);
-    put_position(start.position, out);
-    out.put_u64_le(start.logical_time);
-}
-
-pub(super) fn put_empty(slots: SlotRange, save: u64, out: &mut Vec<u8>) {
-    put_head(EMPTY, slots, out);
-    out.put_u64_le(save);
-}
-
 pub(super) fn put_stop(slots: SlotRange, out: &mut Vec<u8>) {
     put_head(STOP, slots, out);
 }
@@ -166,6 +154,20 @@ fn put_position(position: Position, out: &mut Vec<u8>) {
     out.put_u64_le(position.seq);
 }
 
+/// Iterates over the records of the batch at the offset `start`, each with the offset of its end. A malformed one is
+/// `None`, and is the last.
+pub(super) fn records(start: u64, batch: &[u8]) -> impl Iterator<Item = (u64, Option<Record<'_>>)> {
+    let mut rest = batch;
+
+    std::iter::from_fn(move || {
+        let record = (!rest.is_empty()).then(|| take(&mut rest))?;
+        if record.is_none() {
+            rest = &[];
+        }
+        Some((start + (batch.len() - rest.len()) as u64, record))
+    })
+}
+
 /// Removes the first record from `bytes`. Returns `None` if it is malformed.
 #[inline]
 pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Option<Record<'a>> {
@@ -177,8 +179,7 @@ pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Option<Record<'a>> {
         kind => return take_stream_record(kind, bytes),
     };
 
-    let effect = effect::decode_tagged(take_bytes(bytes)?)?;
-    Some(Record::Effect { mini_transaction, effect })
+    Some(Record::Effect { mini_transaction, bytes: take_bytes(bytes)? })
 }
 
 fn take_stream_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<Record<'a>> {
@@ -227,6 +228,9 @@ mod tests {
             Tags::NONE,
             Effect::Set { database: 1, slot: 2, key: b"k", value: b"v", class: None, expires_at_ms: None },
         );
+        let mut encoded = Vec::new();
+        effect.1.encode(&mut encoded);
+
         let mut bytes = Vec::new();
         put_clock(9, &mut bytes);
         put_effect(Some(7), effect, &mut bytes);
@@ -235,9 +239,6 @@ mod tests {
 
         let slots = dcache_protocol::PartitionId(1).slots(4);
         let position = Position { term: 2, seq: 3 };
-        let start = Start { save: 4, base: Base::Adopted, generation: 5, position, logical_time: 6, is_lossy: true };
-        put_start(slots, start, &mut bytes);
-        put_empty(slots, 4, &mut bytes);
         put_entry(slots, Some(0), position, b"entry", &mut bytes);
         put_cut(slots, position, &mut bytes);
         put_stop(slots, &mut bytes);
@@ -245,11 +246,9 @@ mod tests {
         let decode = |mut bytes| std::iter::from_fn(move || take(&mut bytes)).collect::<Vec<_>>();
         let expected = [
             Record::Clock { logical_time: 9 },
-            Record::Effect { mini_transaction: Some(7), effect },
+            Record::Effect { mini_transaction: Some(7), bytes: &encoded },
             Record::End { mini_transaction: 7 },
-            Record::Effect { mini_transaction: None, effect },
-            Record::Stream { slots, record: StreamRecord::Start(start) },
-            Record::Stream { slots, record: StreamRecord::Empty { save: 4 } },
+            Record::Effect { mini_transaction: None, bytes: &encoded },
             Record::Stream {
                 slots,
                 record: StreamRecord::Entry { mini_transaction: Some(0), position, bytes: b"entry" },

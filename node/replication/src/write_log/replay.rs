@@ -1,15 +1,19 @@
-//! Applies the write log to the partitions that have been loaded from their files.
+//! Applies the tails of one log to the partitions that have been loaded from their files.
 //!
-//! The log is read twice. The [`Survey`] finds the mini-transactions that never ended, and the keys that are
-//! renewed. The [`Replay`] then applies each effect that is newer than its partition's file.
+//! The records are applied in the order of the log, so memory never holds more than it did when they were written.
 
-use super::continues_files;
-use super::record::{self, Record};
+use super::Tail;
+use super::record::{self, Record, StreamRecord};
+use super::survey::{indexes_of, slots_of};
+use crate::commit::message::put_bytes;
 use crate::disk_recovery::{Loader, SavedAs};
 use crate::effect::{self, Effect};
 use crate::saving::Omissions;
 use crate::{Replicator, round_records};
+use dcache_cluster::metadata::Metadata;
+use dcache_cluster::replication::Position;
 use dcache_engine::Tags;
+use dcache_protocol::namespace::PINNED;
 use dcache_protocol::{Epoch, PartitionId};
 use std::collections::BTreeSet;
 
@@ -23,6 +27,38 @@ const PREFETCHED: usize = 32;
 #[derive(Debug, Default)]
 pub struct Renewals(BTreeSet<u64>);
 
+/// The selection of one log's records.
+#[derive(Debug)]
+pub struct Replay<'a> {
+    /// For each partition, the records to apply, if any.
+    pub wanted: Vec<Option<Wanted<'a>>>,
+    /// The mini-transactions that never ended.
+    pub open: &'a BTreeSet<u64>,
+    /// The epoch of the log's checkpoint, or `None` if the log is only the window of a save.
+    pub checkpoint: Option<Epoch>,
+}
+
+/// The records of one partition.
+#[derive(Clone, Copy, Debug)]
+pub struct Wanted<'a> {
+    /// Their place in the log.
+    pub tail: &'a Tail,
+    /// The databases that were flushed after the end of the log.
+    pub flushed: &'a BTreeSet<u16>,
+}
+
+/// A record that is due for one partition.
+#[derive(Clone, Copy)]
+pub(super) struct Due<'a> {
+    pub partition: PartitionId,
+    /// An encoded effect, or the record of a round.
+    bytes: &'a [u8],
+    /// The effect, or the undo in the record of a round.
+    pub effect: Option<(Tags<'a>, Effect<'a>)>,
+    /// The invalidation time at which a standalone node logged the effect. A member's entries carry their own.
+    logical_time: Option<u64>,
+}
+
 impl Renewals {
     /// Returns whether the key with this hash may be renewed.
     pub fn contains(&self, hash: u64) -> bool {
@@ -30,29 +66,55 @@ impl Renewals {
     }
 }
 
-/// The result of the first pass over the log.
-#[derive(Debug, Default)]
-pub struct Survey {
-    open_mini_transactions: BTreeSet<u64>,
-    /// The keys that the log renews.
-    pub renewals: Renewals,
-}
+impl Replay<'_> {
+    /// Calls `visit` with each wanted record of the batch at the offset `start`.
+    pub(super) fn select<'b>(&self, metadata: &Metadata, start: u64, batch: &'b [u8], mut visit: impl FnMut(Due<'b>)) {
+        let mut clock = 0;
 
-/// The inputs of the second pass over the log.
-#[derive(Clone, Copy, Debug)]
-pub struct Replay<'a> {
-    /// The result of the first pass.
-    pub survey: &'a Survey,
-    /// For each partition, the log offset up to which its file has all changes.
-    pub offsets: &'a [u64],
-    /// The epoch of the log's checkpoint, or `None` if the log is only the window of a save.
-    pub checkpoint: Option<Epoch>,
-    /// Whether the log has every acknowledged write of the logged namespaces.
-    pub is_complete: bool,
-}
+        for (end, record) in record::records(start, batch) {
+            let (slots, mini_transaction, position, bytes) = match record {
+                Some(Record::Effect { mini_transaction, bytes }) => {
+                    (None, mini_transaction, Position::default(), bytes)
+                }
+                Some(Record::Stream { slots, record: StreamRecord::Entry { mini_transaction, position, bytes } }) => {
+                    (Some(slots), mini_transaction, position, bytes)
+                }
+                Some(Record::Clock { logical_time }) => {
+                    clock = logical_time;
+                    continue;
+                }
+                _ => continue,
+            };
+            if mini_transaction.is_some_and(|id| self.open.contains(&id)) {
+                continue;
+            }
 
-/// An effect that is due, with the invalidation time at which it was recorded.
-type Due<'a> = ((Tags<'a>, Effect<'a>), u64);
+            let encoded = if round_records::is_record(bytes) { round_records::undo_effect(bytes) } else { Some(bytes) };
+            let effect = encoded.and_then(effect::decode_tagged);
+            let place = effect.and_then(|(_, effect)| effect.place());
+            if place.is_some_and(|(database, _, key)| !self.continues_files(metadata, database, key)) {
+                continue;
+            }
+
+            let logical_time = slots.is_none().then_some(clock);
+            let own_slots = effect.filter(|_| place.is_some() || slots.is_none()).map(|(_, effect)| slots_of(effect));
+            let Some(slots) = own_slots.or(slots) else { continue };
+
+            for index in indexes_of(slots, self.wanted.len()) {
+                let Some(Wanted { tail, flushed }) = self.wanted[index] else { continue };
+
+                if tail.contains(end, position) && place.is_none_or(|(database, ..)| !flushed.contains(&database)) {
+                    visit(Due { partition: PartitionId(index as u16), bytes, effect, logical_time });
+                }
+            }
+        }
+    }
+
+    /// Returns whether a key was logged at the checkpoint. Otherwise its records may edit a value that no file has.
+    fn continues_files(&self, metadata: &Metadata, database: u16, key: &[u8]) -> bool {
+        self.checkpoint.is_none_or(|epoch| metadata.log_history.continues(epoch, database & !PINNED, key))
+    }
+}
 
 impl Replicator<'_> {
     /// Adds the keys that a chunk of a partition file renews.
@@ -67,20 +129,13 @@ impl Replicator<'_> {
         }
     }
 
-    /// Adds a batch of the log to `survey`. Returns `false` if it has a record that this release does not know.
-    pub fn survey_batch(&self, survey: &mut Survey, mut batch: &[u8]) -> bool {
-        while !batch.is_empty() {
-            match record::take(&mut batch) {
-                Some(Record::Effect { mini_transaction, effect: (_, effect) }) => {
-                    survey.open_mini_transactions.extend(mini_transaction);
-                    self.note_renewal(&mut survey.renewals, effect);
-                }
-                Some(Record::End { mini_transaction }) => _ = survey.open_mini_transactions.remove(&mini_transaction),
-                Some(Record::Clock { logical_time }) => self.engine.invalidations().raise(logical_time),
-                Some(Record::Stream { .. }) | None => return false,
+    /// Adds the keys that the batch at the offset `start` renews.
+    pub fn survey_renewals(&self, renewals: &mut Renewals, replay: &Replay<'_>, start: u64, batch: &[u8]) {
+        replay.select(&self.view().metadata, start, batch, |due| {
+            if let Some((_, effect)) = due.effect {
+                self.note_renewal(renewals, effect);
             }
-        }
-        true
+        });
     }
 
     fn note_renewal(&self, renewals: &mut Renewals, effect: Effect<'_>) {
@@ -97,82 +152,63 @@ impl Replicator<'_> {
         renewals.0.insert(self.engine.hash(database, key));
     }
 
-    /// Applies the batch of the log that starts at the offset `start`. All partitions must be loading.
-    pub fn replay_batch(&self, replay: Replay<'_>, start: u64, batch: &[u8]) -> Omissions {
-        let mut rest = batch;
-        let mut logical_time = 0;
-        let mut due = Vec::with_capacity(PREFETCHED);
-        let mut omissions = Omissions::None;
+    /// Applies the batch at the offset `start` to partitions that are being recovered. `loads` has, for each of them,
+    /// the facts about its saved state and the keys that have been left out so far.
+    pub fn replay_batch(
+        &self,
+        replay: &Replay<'_>,
+        start: u64,
+        batch: &[u8],
+        loads: &mut [Option<(SavedAs<'_>, Omissions)>],
+    ) {
+        let mut pending = Vec::with_capacity(PREFETCHED);
 
-        let view = self.view();
-        let continues =
-            |effect: Effect<'_>| replay.checkpoint.is_none_or(|at| continues_files(&view.metadata, at, effect));
-
-        while let Some(record) = record::take(&mut rest) {
-            let end = start + (batch.len() - rest.len()) as u64;
-
-            match record {
-                Record::Clock { logical_time: now } => logical_time = now,
-                Record::End { .. } | Record::Stream { .. } => {}
-                Record::Effect { mini_transaction: Some(mini_transaction), .. }
-                    if replay.survey.open_mini_transactions.contains(&mini_transaction) => {}
-                Record::Effect { effect: (_, Effect::Clear { database }), .. } => {
-                    omissions = omissions.max(self.apply_due(replay, &mut due));
-                    self.clear_loaded(database, |number| replay.offsets[number.index()] < end);
-                }
-                Record::Effect { effect, .. } => {
-                    let partition = effect.1.place().and_then(|(_, slot, _)| self.replication.of_slot(slot));
-                    if partition.is_some_and(|(number, _)| replay.offsets[number.index()] < end) && continues(effect.1)
-                    {
-                        due.push((effect, logical_time));
-                    }
-                }
+        replay.select(&self.view().metadata, start, batch, |due| {
+            pending.push(due);
+            if pending.len() == PREFETCHED {
+                self.apply_due(&mut pending, loads);
             }
-
-            if due.len() == PREFETCHED {
-                omissions = omissions.max(self.apply_due(replay, &mut due));
-            }
-        }
-
-        omissions.max(self.apply_due(replay, &mut due))
+        });
+        self.apply_due(&mut pending, loads);
     }
 
-    fn apply_due(&self, replay: Replay<'_>, due: &mut Vec<Due<'_>>) -> Omissions {
-        let places = due.iter().filter_map(|((_, effect), _)| effect.place());
+    fn apply_due(&self, pending: &mut Vec<Due<'_>>, loads: &mut [Option<(SavedAs<'_>, Omissions)>]) {
+        let places = pending.iter().filter_map(|due| due.effect?.1.place());
         let keys: Vec<_> = places.map(|(database, slot, key)| (slot, self.engine.hash(database, key))).collect();
         self.engine.prefetch(&keys);
 
         let view = self.view();
         let now_ms = self.unix_ms();
-        let is_renewed = |hash| replay.survey.renewals.contains(hash);
-        let mut omissions = Omissions::None;
 
-        for ((effect, logical_time), (slot, _)) in due.drain(..).zip(keys) {
-            let Some((_, partition)) = self.replication.of_slot(slot) else { continue };
-            let saved_as = SavedAs {
-                logical_time,
-                is_complete: false,
-                complete_log: replay.checkpoint.filter(|_| replay.is_complete),
-                is_of_earlier_release: false,
-                unlogged: &[],
-                is_renewed: &is_renewed,
+        for due in pending.drain(..) {
+            let Some((saved_as, omissions)) = &mut loads[due.partition.index()] else { continue };
+            let Some(partition) = self.replication.of(due.partition).filter(|_| *omissions != Omissions::NoMemory)
+            else {
+                continue;
             };
 
-            if let Some(mut loader) = Loader::new(*self, &view, now_ms, partition, saved_as) {
-                omissions = omissions.max(loader.load(effect));
+            let saved_as = SavedAs { logical_time: due.logical_time.unwrap_or(saved_as.logical_time), ..*saved_as };
+            let Some(mut loader) = Loader::new(*self, &view, now_ms, partition, saved_as) else { continue };
+
+            if round_records::is_record(due.bytes) {
+                loader.load_record(due.bytes);
+            } else if let Some(effect) = due.effect {
+                *omissions = (*omissions).max(loader.load(effect));
             }
         }
-        omissions
     }
 
-    /// Removes the keys of `database`, or all keys, from the loading partitions for which `is_cleared` is true.
-    pub fn clear_loaded(&self, database: Option<u16>, is_cleared: impl Fn(PartitionId) -> bool) {
-        let Some(table) = self.replication.table() else { return };
+    /// Like [`Replicator::replay_batch`], for replicas that return after a restart. `logical_times` has the invalidation
+    /// time of each one's file. It is cleared if the loaded keys are of no use.
+    pub fn return_batch(&self, replay: &Replay<'_>, start: u64, batch: &[u8], logical_times: &mut [Option<u64>]) {
+        let mut chunk = Vec::new();
 
-        for (number, partition) in (0..).map(PartitionId).zip(&table.list) {
-            if is_cleared(number) && self.has_entries(number) {
-                self.engine.clear_slots_of(database, partition.slots());
-            }
-        }
+        replay.select(&self.view().metadata, start, batch, |due| {
+            chunk.clear();
+            put_bytes(due.bytes, &mut chunk);
+
+            logical_times[due.partition.index()]
+                .take_if(|time| !self.load_persisted_chunk(due.partition, *time, &chunk));
+        });
     }
 }

@@ -9,7 +9,7 @@ use dcache_node_io::net::tls::ListenerTls;
 use dcache_node_io::net::tls::links::LinkTls;
 use dcache_node_io::net::tls::secret::ClusterSecret;
 use dcache_node_io::net::tls::token::JoinSecret;
-use dcache_node_io::persist::KeySource;
+use dcache_storage::KeySource;
 use std::path::{Path, PathBuf};
 
 /// The files and subdirectories of the data directory that a start opens, besides those that the check parses.

@@ -17,6 +17,7 @@ use dcache_protocol::level::level_first;
 use dcache_protocol::{
     Addresses, FailureTimeout, Incarnation, LEVEL, LEVEL_OLDEST, NamespaceSpec, NodeId, NodeRecord, VERSION,
 };
+use dcache_storage::directory::Owners;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions, TryLockError};
@@ -31,8 +32,6 @@ pub struct Identity {
     pub dir: PathBuf,
     /// Random id of this process, generated at each start.
     pub incarnation: Incarnation,
-    /// Incarnation of the previous process that used the directory, if it was recorded.
-    pub before: Option<Incarnation>,
     /// The contents of `node.json`. Call [`Identity::save`] to persist changes.
     pub state: IdentityFile,
     _lock: File,
@@ -71,7 +70,7 @@ pub struct IdentityFile {
     /// and at least [`LEVEL_OLDEST`] once this build has opened it.
     #[serde(default = "level_first")]
     pub level: u16,
-    /// Incarnation of the last process that opened the directory.
+    /// The last process of release 0.3.0 or earlier that opened the directory. Its files may be complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<Incarnation>,
 }
@@ -227,13 +226,12 @@ impl Identity {
         };
 
         let incarnation = Incarnation(random_u64().map_err(|e| failed("generate an incarnation id for", e))?);
-        let before = state.incarnation;
 
         // Keys are persisted in the formats of `LEVEL_OLDEST` even while the cluster's level is lower.
         let level = state.level.max(LEVEL_OLDEST);
-        let state = IdentityFile { level, incarnation: Some(incarnation), ..state };
+        let state = IdentityFile { level, ..state };
 
-        let identity = Identity { dir: dir.to_path_buf(), incarnation, before, state, _lock: lock };
+        let identity = Identity { dir: dir.to_path_buf(), incarnation, state, _lock: lock };
         identity.save().map_err(|e| failed("write node.json in", e))?;
         Ok(identity)
     }
@@ -249,6 +247,13 @@ impl Identity {
         }
 
         self.state.standalone_metadata(me)
+    }
+
+    /// Returns the IDs that the node's saved keys may carry.
+    pub fn owners(&self) -> Owners {
+        let cluster = self.state.cluster.as_ref().map(|cluster| cluster.cluster_id);
+
+        Owners { node: self.state.id, cluster, earlier_process: self.state.incarnation }
     }
 
     /// Writes `node.json`.

@@ -77,7 +77,8 @@ fn truncated_log_is_reported() {
     drop(server);
 
     let paths = fs::read_dir(store_dir(&home)).unwrap().map(|entry| entry.unwrap().path());
-    let last = paths.filter(|path| path.extension().is_some_and(|it| it == "log")).max().unwrap();
+    let segments = paths.filter(|path| path.extension().is_some_and(|it| it == "log"));
+    let last = segments.max_by_key(|path| path.metadata().unwrap().modified().unwrap()).unwrap();
     let bytes = fs::read(&last).unwrap();
     fs::write(&last, &bytes[..bytes.len() - 3]).unwrap();
 

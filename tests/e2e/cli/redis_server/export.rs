@@ -95,8 +95,15 @@ fn stopped_server_is_exported_from_its_directory() {
         assert_eq!(from_dir(&["--db", "3", "--namespace", "default"]).text().lines().count(), 1);
         assert!(files_in(&dir) == before, "the directory has changed");
 
-        std::fs::write(dir.join("store/00000.part"), "no partition file").unwrap();
+        let (damaged, message) = match dcache_harness::store::partition_files(&dir.join("store")).pop() {
+            Some(file) => (vec![file], ".part is missing or damaged"),
+            None => (dcache_harness::store::manifests(&dir.join("store")).into(), "are missing or damaged"),
+        };
+        for file in damaged {
+            std::fs::write(file, "other contents").unwrap();
+        }
+
         let refused = from_dir(&[]);
-        assert!(refused.code == 1 && refused.stderr.contains("00000.part is damaged"), "{refused:?}");
+        assert!(refused.code == 1 && refused.stderr.contains(message), "{refused:?}");
     }
 }

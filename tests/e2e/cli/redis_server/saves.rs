@@ -2,6 +2,7 @@
 
 use super::{command, dump, setting, start, start_command, stop};
 use dcache_harness::resp::{RespClient, request};
+use dcache_harness::store::{manifests, partition_files};
 use dcache_harness::*;
 
 const OK: &str = "+OK\r\n";
@@ -342,8 +343,7 @@ fn flush_does_not_revive_the_dump() {
         block_saves(&home);
         assert_eq!(client.request(&["FLUSHALL"]), OK);
         if is_swept {
-            let discarded = store_dir(&home).with_extension("void-0");
-            wait_until("the files are deleted", || (!discarded.exists()).then_some(()));
+            wait_until("the files are deleted", || partition_files(&store_dir(&home)).is_empty().then_some(()));
         }
         drop(server);
 
@@ -378,9 +378,10 @@ fn unreadable_files_are_named_as_the_cause() {
     client.request(&["SET", "key", "saved"]);
     stop(server);
 
-    let manifest = store_dir(&home).join("log.json");
-    std::fs::remove_file(&manifest).unwrap();
-    std::fs::create_dir(&manifest).unwrap();
+    for manifest in manifests(&store_dir(&home)) {
+        std::fs::remove_file(&manifest).unwrap();
+        std::fs::create_dir(&manifest).unwrap();
+    }
 
     let port = home.free_port();
     let control = home.free_address();

@@ -172,16 +172,17 @@ fn failing_disk_refuses_no_flush_or_invalidation() {
     fill(&nodes[0].gateway, "{k}:", VALUE);
     restart_all(&home, &mut nodes);
 
-    // A flush renames the directory of partition files, which fails if a file has the new name.
-    let obstacle = files(&home, "n1")[0].parent().unwrap().with_extension("void-0");
-    std::fs::write(&obstacle, "").unwrap();
-
+    // After this write, a crash would load none of the saved keys.
     let mut client = client_of(&nodes[0]);
-    assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
+    assert_eq!(client.request(&["SET", "{k}:", "1"]), "+OK\r\n");
+    let obstacle = dcache_harness::store::obstruct_commits(files(&home, "n1")[0].parent().unwrap());
+
+    let is_accepted = |client: &mut RespClient| client.request(&["FLUSHALL"]) == "+OK\r\n";
+    wait_until("the flush is accepted", || is_accepted(&mut client).then_some(()));
     wait_until("the disk is ignored", || (client.request(&["INVALIDATE", "TAG", "t"]) == "+OK\r\n").then_some(()));
 
     kill(&mut nodes);
-    std::fs::remove_file(&obstacle).unwrap();
+    std::fs::remove_dir(&obstacle).unwrap();
     start_all(&home, &mut nodes);
     assert_eq!(served(&nodes[0].gateway, "{k}:"), 0);
 }

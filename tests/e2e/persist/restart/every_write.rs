@@ -239,11 +239,16 @@ impl Server<'_> {
     /// Partitions are saved in order. When a later one is saved for the second time, all earlier ones were old enough.
     fn await_save(&mut self) {
         let (partition, key) = self.free_keys.pop_last().expect("an unused partition");
-        let file = files(self.home, "n1")[0].with_file_name(format!("{:05}.part", partition.0));
+        let prefix = format!("{:05}-", partition.0);
+        let is_own = |file: &std::path::PathBuf| file.file_name().unwrap().to_string_lossy().starts_with(&prefix);
 
         for value in ["first-marker", "second-marker"] {
             self.send(&format!("SET {key} {value}"));
-            wait_until("the marker is saved", || (keys_in(&file, &key, value) > 0).then_some(()));
+            wait_until("the marker is saved", || {
+                // The earlier file is deleted once the manifest lists the new one.
+                let own: Vec<_> = files(self.home, "n1").into_iter().filter(is_own).collect();
+                matches!(&own[..], [file] if keys_in(file, &key, value) > 0).then_some(())
+            });
         }
     }
 }

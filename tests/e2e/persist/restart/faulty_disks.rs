@@ -72,12 +72,13 @@ fn hung_disk_delays_only_the_flush() {
     let home = Home::for_failover();
     let nodes = trio(&home);
     fill(&nodes[0].gateway, "e:", VALUE);
-    // Once every partition has a file, only a flush writes `empty.json` again.
+    // Once every partition has a file, only a flush changes the manifest again.
     wait_until("the files are written", || {
         (nodes.iter().map(|node| files(&home, &node.name).len()).sum::<usize>() == 128).then_some(())
     });
     // Opening a FIFO for writing blocks until it has a reader.
-    let fifo = files(&home, "n1")[0].parent().unwrap().with_file_name("empty.tmp");
+    let fifo = files(&home, "n1")[0].with_file_name("manifest.1");
+    std::fs::remove_file(&fifo).unwrap();
     assert!(home.program("mkfifo").arg(&fifo).status().unwrap().success());
 
     let (mut flusher, mut client) = (RespClient::connect(&nodes[0].gateway), RespClient::connect(&nodes[0].gateway));
@@ -95,7 +96,7 @@ fn hung_disk_delays_only_the_flush() {
 }
 
 #[test]
-fn flush_fails_until_its_files_are_removed() {
+fn flush_fails_until_it_is_committed() {
     let home = Home::new();
     let mut node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["namespace", "set", "default", "--persist", "1h"]);
@@ -103,16 +104,14 @@ fn flush_fails_until_its_files_are_removed() {
     stop(&mut node);
     node = node.again(&home, binary());
     assert_eq!(served(&node.gateway, "e:"), key_count());
-    // A flush renames the directory of partition files, which fails if a file has the new name.
-    let obstacle = files(&home, "n1")[0].parent().unwrap().with_extension("void-0");
-    std::fs::write(&obstacle, "").unwrap();
+    let obstacle = dcache_harness::store::obstruct_commits(files(&home, "n1")[0].parent().unwrap());
 
     let mut client = RespClient::connect(&node.gateway);
     for _ in 0..2 {
         let reply = client.request(&["FLUSHALL"]);
         assert!(reply.starts_with("-TIMEOUT") && reply.contains("cannot be written"), "{reply}");
     }
-    std::fs::remove_file(&obstacle).unwrap();
+    std::fs::remove_dir(&obstacle).unwrap();
     assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
     kill(std::slice::from_mut(&mut node));
     node = node.again(&home, binary());

@@ -1,6 +1,7 @@
 //! Saved keys are removed only if a newer copy is on disk, or the operator asks.
 
 use super::*;
+use dcache_harness::store::{obstruct_commits, partition_files};
 
 const VALUE: &str = "of-a-client";
 
@@ -220,12 +221,7 @@ fn move_ends_after_its_target_has_saved() {
     let saved = |node| saved_keys(&home, node, "k:");
     wait_until("all keys are on disk", || (saved("n1") + saved("n2") == key_count()).then_some(()));
 
-    // The target cannot create a draft where a directory has its name.
-    let file = files(&home, "n1").remove(0);
-    let obstacles: Vec<_> = (0..16).map(|number| file.with_file_name(format!("{number:05}.tmp"))).collect();
-    for obstacle in &obstacles {
-        wait_until("no draft is in progress", || std::fs::create_dir(obstacle).ok());
-    }
+    let obstacle = obstruct_commits(files(&home, "n1")[0].parent().unwrap());
 
     nodes[0].ok(&home, &["cluster", "drain", "n2", "--yes", "--no-wait"]);
     wait_until("the target serves all partitions", || {
@@ -234,9 +230,7 @@ fn move_ends_after_its_target_has_saved() {
     wait_until("a save has failed", || nodes[0].log().contains("cannot write partitions").then_some(()));
     kill(&mut nodes);
 
-    for obstacle in &obstacles {
-        std::fs::remove_dir(obstacle).unwrap();
-    }
+    std::fs::remove_dir(obstacle).unwrap();
     start_all(&home, &mut nodes);
     assert_eq!(served(&nodes[0].gateway, "k:"), key_count());
 
@@ -273,8 +267,8 @@ fn start_without_save_loads_and_keeps_files() {
     std::fs::remove_file(obstacle).unwrap();
     stop(&mut node);
 
-    let mut kept = std::fs::read_dir(home.path().join("dcache-dump@6379/kept/first")).unwrap();
-    assert_eq!(keys_in(&kept.next().unwrap().unwrap().path(), "{k}:", VALUE), key_count() - 1);
+    let kept = partition_files(&home.path().join("dcache-dump@6379/kept/first"));
+    assert_eq!(keys_in(&kept[0], "{k}:", VALUE), key_count() - 1);
 }
 
 #[test]
@@ -282,10 +276,8 @@ fn stop_that_cannot_save_exits_with_an_error() {
     let home = Home::new();
     let mut node = saved_node(&home, &[], VALUE);
     restart(&home, &mut node);
-    let obstacle = files(&home, "n1")[0].with_extension("tmp");
-    std::fs::create_dir(&obstacle).unwrap();
-
     fill(&node.gateway, "{k}:", "newer");
+    obstruct_commits(files(&home, "n1")[0].parent().unwrap());
     send("TERM", node.process.id());
     assert_eq!(node.process.wait(), 1, "{}", node.log());
     assert_eq!(saved_keys(&home, "n1", "{k}:"), key_count());

@@ -72,6 +72,33 @@ fn crashes_of_all_nodes_lose_no_logged_key() {
 }
 
 #[test]
+fn restart_rewrites_no_data() {
+    for is_member in [false, true] {
+        let home = Home::for_failover();
+        let mut nodes = match is_member {
+            true => cluster(&home, 1, "replicas: 0\n", &[]),
+            false => vec![Node::start(&home, "n1", &[])],
+        };
+        nodes[0].ok(&home, &["namespace", "set", "default", "--persist", "log"]);
+
+        for prefix in ["a:", "b:", "c:"] {
+            fill(&nodes[0].gateway, prefix, VALUE);
+            crash_all(&home, &mut nodes);
+
+            assert_eq!([prefix, "a:"].map(|prefix| served(&nodes[0].gateway, prefix)), [key_count(); 2]);
+            assert!(files(&home, "n1").is_empty(), "the keys are only in the logs");
+        }
+
+        RespClient::connect(&nodes[0].gateway).request(&["BGREWRITEAOF"]);
+        let has_log = || stored_files(home.path()).iter().any(|path| path.extension().unwrap() == "log");
+        wait_until("the checkpoint has released the logs", || (!has_log()).then_some(()));
+
+        crash_all(&home, &mut nodes);
+        assert_eq!(["a:", "b:", "c:"].map(|prefix| served(&nodes[0].gateway, prefix)), [key_count(); 3]);
+    }
+}
+
+#[test]
 fn log_protects_writes_right_after_it_is_set() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home, 2, "replicas: 0\n", &[]);

@@ -25,6 +25,7 @@ use dcache_node_io::state::Shared;
 use dcache_node_raft::{LogDirectory, LogOptions, MetadataLog, Transport, TransportError};
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
 use dcache_state::clients::Wake;
+use dcache_storage::directory::Owners;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -149,7 +150,8 @@ impl Process {
             core.set_part_bytes(bytes << (world.seed % 3));
         }
         let disk = Mount::attach(&world.volume(index));
-        let store = Store::open_on(disk, core.clone(), DATA_DIR.as_ref(), CLUSTER_ID, &[]);
+        let owners = Owners { node: core.config().id, cluster: Some(CLUSTER_ID), earlier_process: None };
+        let store = Store::open_on(disk, core.clone(), DATA_DIR.as_ref(), owners, &[]);
         let store = store.expect("a disk accepts writes when a process starts");
         let (rpcs, mut outgoing) = mpsc::unbounded_channel::<Rpc>();
         let options = LogOptions {

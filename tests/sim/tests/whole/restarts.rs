@@ -409,7 +409,7 @@ impl Scenario<'_> {
             DiskFault::None => return,
             DiskFault::Replaced | DiskFault::Forgotten => return world.wipe(victim),
             DiskFault::Unreadable => {
-                let (end, is_everywhere) = (self.pick(&[".part", ".part", ".json", ""]), self.chance(2));
+                let (end, is_everywhere) = (self.pick(&[".part", ".part", "manifest.1", ""]), self.chance(2));
                 for node in world.nodes().filter(|node| is_everywhere || *node == victim) {
                     world.volume(node).lock().unreadable = Some(end);
                 }

@@ -3,9 +3,9 @@
 //! The file has no name, and is encrypted with a key that only this process has. A thread does the I/O, so that a slow disk
 //! delays no other client.
 
-use crate::persist::file::{read_framed, write_framed};
-use crate::persist::seal::SecretKey;
 use crate::sys::{process, threads};
+use dcache_storage::file::{read_framed, write_framed};
+use dcache_storage::seal::SecretKey;
 use std::fs::{self, File};
 use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
@@ -63,7 +63,7 @@ fn store_and_return(dir: &Path, input: &mut Receiver<Vec<u8>>, output: &Sender<i
     let mut seals = key.frames(&salt, &[])?;
     let mut frames = 0;
     while let Some(bytes) = input.blocking_recv() {
-        crate::persist::dir::require_free_space_in(dir, bytes.len() as u64)?;
+        dcache_storage::space::require_free_space_in(dir, bytes.len() as u64)?;
         for frame in bytes.chunks(FRAME_BYTES) {
             write_framed(&mut file, &seals.seal(frame, false)?)?;
             frames += 1;

@@ -1,7 +1,5 @@
 //! An in-process node, which replays a file of snapshot format 1 or an append-only file to get each key's final value.
 
-use crate::persist::file;
-use crate::persist::seal::SecretKey;
 use crate::sys::exemption::Exemption;
 use crate::sys::os;
 use dcache_core::{Node, Session, Step};
@@ -11,6 +9,8 @@ use dcache_protocol::resp::value::{Value, encode_request, parse_value, skip_valu
 use dcache_protocol::snapshot::Manifest;
 use dcache_rdb::file::WholeKey;
 use dcache_replication::frozen::Selection;
+use dcache_storage::file;
+use dcache_storage::seal::SecretKey;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;

@@ -2,11 +2,11 @@
 
 use super::loaded::LoadedSnapshot;
 use super::part::{Frame, PartReader, Window};
-use crate::persist::key::KeySource;
-use crate::persist::seal::{SecretKey, kept_key};
 use dcache_archive::Source;
 use dcache_protocol::LEVEL;
 use dcache_protocol::snapshot::{FORMAT, MANIFEST_FILE, Manifest, ManifestFile};
+use dcache_storage::KeySource;
+use dcache_storage::seal::{SecretKey, kept_key};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;

@@ -9,12 +9,12 @@
 //! the header has a key. The last frame has no keys. The marker is random, so a reader finds the next frame after any
 //! damage, and no value can pose as a frame.
 
-use crate::persist::KeySource;
-use crate::persist::file::{HEAD_BYTES_MAX, read_framed, write_framed};
-use crate::persist::seal::{KeysFile, SealedFrames, SecretKey};
 use dcache_archive::{Source, Upload};
 use dcache_protocol::snapshot::ManifestFile;
 use dcache_rdb::chunk::ChunkReader;
+use dcache_storage::KeySource;
+use dcache_storage::file::{HEAD_BYTES_MAX, read_framed, write_framed};
+use dcache_storage::seal::{KeysFile, SealedFrames, SecretKey};
 use serde::{Deserialize, Serialize};
 use std::io::{self, Write};
 use std::path::Path;

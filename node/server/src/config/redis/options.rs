@@ -222,7 +222,7 @@ fn recorded_log_name(dir: &Path) -> Option<String> {
 /// Returns whether `dir` has the persisted keys of a standalone node that is not running.
 fn is_unused(dir: &Path) -> bool {
     let state = Identity::peek(dir).ok().flatten().filter(|state| state.cluster.is_none());
-    let has_files = || std::fs::read_dir(dir.join("store")).is_ok_and(|mut entries| entries.next().is_some());
+    let has_files = || dcache_storage::directory::peek(dir).has_state;
 
     state.and_then(|state| state.standalone).is_some_and(|metadata| metadata.persists() || has_files())
         && std::fs::File::open(dir.join("lock")).is_ok_and(|lock| lock.try_lock().is_ok())

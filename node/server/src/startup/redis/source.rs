@@ -20,9 +20,10 @@ use crate::config::redis::RedisConfig;
 use anyhow::Context as _;
 use dcache_base::disk::{Disk, LocalDisk};
 use dcache_base::error::ConfigError;
-use dcache_node_io::persist::dir::{KEPT_DIR, REPLACED_DIR, STORE_DIR, is_void_dir};
-use dcache_node_io::persist::stored_chain;
 use dcache_protocol::Persist;
+use dcache_storage::directory::peek;
+use dcache_storage::migration::is_void_dir;
+use dcache_storage::{KEPT_DIR, REPLACED_DIR, STORE_DIR};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -199,7 +200,7 @@ pub(super) struct NewerDump {
 impl NewerDump {
     /// Describes the dump among `files`, with which the node has started.
     pub fn among(files: &RedisFiles, data_dir: &Path) -> NewerDump {
-        NewerDump { dump: files.dumps.last().copied(), chain: stored_chain(data_dir) }
+        NewerDump { dump: files.dumps.last().copied(), chain: peek(data_dir).checkpoint }
     }
 
     /// Returns whether there was a dump.
@@ -215,7 +216,7 @@ impl NewerDump {
 
 /// Makes the node's own files the source again if the previous process has saved the default namespace after its dump.
 pub(super) fn supersede_newer_dump(record: &mut Record, data_dir: &Path) {
-    let chain = stored_chain(data_dir);
+    let chain = peek(data_dir).checkpoint;
 
     if let Some(newer) = record.newer_dump.take_if(|newer| chain.is_some() && chain != newer.chain) {
         record.redis_files.get_or_insert_default().dumps.extend(newer.dump);
@@ -225,7 +226,7 @@ pub(super) fn supersede_newer_dump(record: &mut Record, data_dir: &Path) {
 
 /// Records that an RDB file that is about to replace the current one is newer than the node's own files.
 pub(super) fn note_newer_dump(data_dir: &Path, dump: Fingerprint) -> anyhow::Result<()> {
-    let newer = NewerDump { dump: Some(dump), chain: stored_chain(data_dir) };
+    let newer = NewerDump { dump: Some(dump), chain: peek(data_dir).checkpoint };
     Record::update(data_dir, |record| {
         record.newer_dump = Some(newer);
         record.is_dump_pending = true;
@@ -257,7 +258,7 @@ pub(super) fn forget_previous_dump(data_dir: &Path) -> anyhow::Result<()> {
 
 /// Returns whether the node has saved any keys, or a log.
 pub(super) fn has_own_files(data_dir: &Path) -> bool {
-    fs::read_dir(data_dir.join(STORE_DIR)).is_ok_and(|mut entries| entries.next().is_some())
+    peek(data_dir).has_state
 }
 
 /// Makes the RDB file the source again if the directory of the node's own files has been deleted.
@@ -313,7 +314,7 @@ pub(super) fn follow_deleted_dump(config: &Config) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns whether `store/` is absent, unless a flush has just renamed it.
+/// Returns whether `store/` is absent, unless an earlier release has renamed it for a flush.
 fn is_store_missing(data_dir: &Path) -> bool {
     let Ok(entries) = fs::read_dir(data_dir) else { return false };
 

@@ -48,6 +48,7 @@ impl Disk for BusyDisk {
     }
 
     fn overwrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        meanwhile();
         self.0.overwrite(path, bytes)
     }
 

@@ -14,9 +14,9 @@ use dcache_protocol::{Consistency, Incarnation, NodeId, NodeRecord, Persist};
 use dcache_replication::commit_wait::HeldReplies;
 use dcache_state::clients::Wake;
 use dcache_state::saves::SaveSettings;
+use dcache_storage::directory::Owners;
 use std::cell::{Cell, RefCell};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::path::Path;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,9 +106,10 @@ impl Server {
         core.saves().stand_in_for_redis(Some(SaveSettings { interval_ms: SAVE_INTERVAL_MS, ..Default::default() }));
 
         let disk = Arc::new(BusyDisk(Mount::attach(&run.volume)));
+        let owners = Owners { node: ID, cluster: None, earlier_process: None };
         let store =
-            Store::open_on(disk, core.clone(), DATA_DIR.as_ref(), ID, &[]).map_err(|error| error.to_string())?;
-        recover_standalone(&store, &mut metadata, (count > 1).then(|| Incarnation(count - 1)));
+            Store::open_on(disk, core.clone(), DATA_DIR.as_ref(), owners, &[]).map_err(|error| error.to_string())?;
+        recover_standalone(&store, &mut metadata);
         core.publish(Arc::new(metadata), None);
         core.maintain(0, 1);
 
@@ -125,13 +126,9 @@ impl Server {
         Ok(Server(process))
     }
 
-    /// Lets clients run between the disk's operations from now on, unless the log is still closed by a shutdown. The log's
-    /// thread then replaces the manifest, and can run neither beside itself nor inside another replacement.
+    /// Lets clients run between the disk's operations from now on.
     pub fn begin_interleaving(&self) {
-        let manifest = self.run.volume.lock().file(&Path::new(DATA_DIR).join("store/log.json"));
-        let is_closed = manifest.is_some_and(|bytes| String::from_utf8_lossy(&bytes).contains("isClosed"));
-
-        if !is_closed && !self.core.replication().write_log.is_failing() {
+        if !self.core.replication().write_log.is_failing() {
             let process = self.0.clone();
             busy_disk::set_meanwhile(Some(Rc::new(move || process.run_clients())));
         }

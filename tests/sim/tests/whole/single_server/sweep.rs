@@ -21,9 +21,9 @@ fn write_log_mutants_are_caught() {
         (Rule::RepliesAwaitTheLog, "lost writes"),
         (Rule::StrongRepliesAwaitTheSync, "lost writes"),
         (Rule::FilesAwaitTheLog, "before some of the files"),
-        (Rule::SegmentsAwaitTheFiles, "from another moment"),
+        (Rule::SegmentsAwaitTheFiles, "never existed"),
         (Rule::ReplayedSegmentsAreSynced, "unreadable"),
-        (Rule::SavesAreAtomic, "from another moment"),
+        (Rule::SavesAreAtomic, "never existed"),
     ] {
         break_rule(Some(rule));
         let seen = (1..=3000).find(|seed| run(*seed).is_err_and(|violation| violation.contains(symptom)));

@@ -49,13 +49,13 @@ fn cluster_log_mutants_are_caught() {
     // `MiniTransactionsReplayWhole` needs the log's thread to run inside a request, which only `single_server`
     // simulates.
     for (rule, first_seed) in [
-        (Rule::FilesAwaitTheLog, 48),
-        (Rule::SegmentsAwaitTheFiles, 1),
+        (Rule::FilesAwaitTheLog, 50),
+        (Rule::SegmentsAwaitTheFiles, 9),
         (Rule::StrongRepliesAwaitTheSync, 1),
-        (Rule::AcksAwaitTheLog, 440),
-        (Rule::LearnersAwaitTheirFiles, 20),
-        (Rule::LogsOfInSyncNodesDecide, 19),
-        (Rule::AllLogsAreAwaited, 19),
+        (Rule::AcksAwaitTheLog, 674),
+        (Rule::LearnersAwaitTheirFiles, 98),
+        (Rule::LogsOfInSyncNodesDecide, 20),
+        (Rule::AllLogsAreAwaited, 39),
         (Rule::ReplayedSegmentsAreSynced, 1),
         (Rule::RecoveredFilesAreAdopted, 9),
         (Rule::RoundRecordsAreLogged, 1),

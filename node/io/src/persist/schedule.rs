@@ -1,0 +1,585 @@
+//! Decides when a running node takes a checkpoint, and which partitions that saves.
+//!
+//! | node | occasion | partitions |
+//! |---|---|---|
+//! | standalone | any partition is due, or the log is too long, incomplete or not live | all that have changed, as one state |
+//! | member with a write log | the log is too long, incomplete or not live | all |
+//! | member with a write log | a partition is due, or has no base, as after a full sync | that one |
+//! | any other | a partition is due | that one |
+//!
+//! A partition is *due* if it has changed and its interval has passed, or if its file must leave the disk.
+
+use super::Store;
+use super::checkpoint::{Checkpoint, Kind, interrupted};
+use super::rules::DiskRules;
+use dcache_cluster::metadata::Metadata;
+use dcache_protocol::PartitionId;
+use dcache_protocol::control::Job;
+use dcache_replication::saving::Savable;
+use dcache_replication::write_log::Durability;
+use dcache_storage::manifest::{EmptyRecord, Entry, Manifest};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// Interval between checks for partitions that are due.
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Retry delay after a disk error or a lack of space.
+const AGAIN_AFTER: Duration = Duration::from_secs(10);
+
+/// Number of abandoned saves of a partition that count as a failure.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// Number of consecutive interrupted checkpoints that count as a failure.
+const INTERRUPTIONS_MAX: u32 = 20;
+
+/// Combined size of the log and the files below which the log gets no checkpoint. Even small files are costly to replace.
+const STORE_BYTES_MIN: u64 = 128 << 20;
+
+/// Number of earlier processes whose logs a restart may have to replay.
+const SEALED_CHAINS_MAX: usize = 8;
+
+/// The state of the checkpoints.
+#[derive(Debug, Default)]
+pub struct WrittenFiles {
+    /// The partition count to which the numbers refer.
+    partitions: u16,
+    /// The partitions that the engine has reported as changed, and that have not been saved since.
+    changed: BTreeSet<PartitionId>,
+    /// The partitions whose files are dated before invalidations that they may already reflect. Loading such a file
+    /// would drop a key that was written again after its invalidation, so it is replaced even if nothing changes.
+    backdated: BTreeSet<PartitionId>,
+    /// The number of consecutive abandoned saves of each partition that is still due.
+    abandoned: BTreeMap<PartitionId, u32>,
+    /// Whether the manifest proves that the log has a segment from after the last checkpoint or the start.
+    is_segment_recorded: bool,
+    /// Monotonic time before which no file is written.
+    pub(super) not_before: Duration,
+    /// Number of consecutive checkpoints of a cluster member that were interrupted.
+    interruptions: u32,
+    /// The partitions that had neither keys nor a file at the previous check.
+    pub(super) empty: BTreeMap<PartitionId, EmptyRecord>,
+}
+
+impl WrittenFiles {
+    /// Has the next iteration of the disk thread write the files that are due.
+    pub(super) fn retry_soon(&mut self) {
+        self.not_before = Duration::ZERO;
+    }
+
+    /// Forgets the partitions' numbers if there has been a split. The files are then shared, and therefore due.
+    pub(super) fn follow_split(&mut self, metadata: &Metadata) {
+        if self.partitions != metadata.partitions {
+            *self = WrittenFiles { partitions: metadata.partitions, ..WrittenFiles::default() };
+        }
+    }
+
+    pub(super) fn note_save(&mut self, partition: PartitionId, is_backdated: bool) {
+        self.changed.remove(&partition);
+        self.abandoned.remove(&partition);
+
+        match is_backdated {
+            true => self.backdated.insert(partition),
+            false => self.backdated.remove(&partition),
+        };
+    }
+
+    pub(super) fn note_checkpoint(&mut self) {
+        self.is_segment_recorded = false;
+        self.interruptions = 0;
+    }
+}
+
+impl Store {
+    /// Takes the checkpoints that are due.
+    pub(super) fn write_due(&self, metadata: &Metadata) {
+        let mut written = self.writing.lock();
+        written.follow_split(metadata);
+
+        let log = self.write_log();
+        let now = self.monotonic();
+
+        // Writes are refused while the log is failing or lacks a base, so they must not wait for the usual retry.
+        if log.failure().is_some() || log.is_of_member() {
+            written.not_before = written.not_before.min(now + WRITE_INTERVAL);
+        }
+
+        let is_urgent = || (log.is_of_member() && log.is_base_wanted()) || self.needs_new_log();
+        if now < written.not_before && (self.is_save_failing.load(Relaxed) || !is_urgent()) {
+            return;
+        }
+
+        // A move may be waiting for its file.
+        let is_moving = metadata.table.iter().any(|config| config.moving.is_some());
+        written.not_before = if is_moving { now } else { now + WRITE_INTERVAL };
+
+        let Some(rules) = self.rules(metadata) else {
+            self.core.jobs().remove(Job::Persist);
+            return;
+        };
+
+        let result = self.keep_loaded_files(metadata).and_then(|()| {
+            self.drop_superseded(metadata);
+            self.save_due(metadata, &rules, &mut written)?;
+            self.dir.commit()
+        });
+        let was_failing = self.is_save_failing.swap(result.is_err(), Relaxed);
+
+        if let Err(error) = result {
+            self.counts.errors.fetch_add(1, Relaxed);
+            if !was_failing && !self.is_ending.load(Relaxed) {
+                tracing::error!("cannot write partitions to disk: {error}; keeping the previous files");
+            }
+
+            self.core.jobs().record(Job::Persist, self.unix_ms(), Err(error.to_string()));
+            written.not_before = self.monotonic() + AGAIN_AFTER;
+        } else if !rules.survives_crash {
+            self.core.jobs().remove(Job::Persist);
+        } else if written.abandoned.is_empty() {
+            self.core.jobs().record(Job::Persist, self.unix_ms(), Ok(()));
+        }
+    }
+
+    /// Runs `load` on a standalone node while no file is written, and then saves the keys, if they are persisted.
+    pub fn save_after<T>(&self, load: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+        let mut written = self.writing.lock();
+
+        // A partial load must not be recovered, and the whole one is cheaper to save as files.
+        self.abandon_chain();
+        self.write_log().waive();
+        let result = load()?;
+
+        let metadata = &self.core.view().metadata;
+        written.retry_soon();
+
+        if let Some(rules) = self.rules(metadata).filter(|rules| rules.survives_crash && !metadata.is_formed()) {
+            self.persist_invalidations(true);
+            let saved = self.save_state(metadata, &rules, &mut written, None);
+            saved.map_err(|error| format!("the keys could not be saved: {error}"))?;
+        }
+        Ok(result)
+    }
+
+    /// Adds the partitions that have changed since the previous call to `written`.
+    pub(super) fn collect_changes(&self, written: &mut WrittenFiles, all: &[Savable]) {
+        let partitions = all.iter().map(|held| held.partition);
+
+        written.changed.extend(partitions.filter(|partition| self.core.replicator().take_changed(*partition)));
+    }
+
+    /// Returns whether a partition may differ from its `entry`.
+    pub(super) fn has_changed(&self, held: &Savable, entry: &Entry, written: &WrittenFiles) -> bool {
+        let needs_new_date = written.backdated.contains(&held.partition)
+            && entry.head.logical_time < self.core.replicator().file_invalidation_time(held.partition);
+
+        written.changed.contains(&held.partition) || needs_new_date || !entry.flushed.is_empty()
+    }
+
+    /// Returns whether an entry must be replaced even if its partition has not changed.
+    pub(super) fn is_outdated(&self, partition: PartitionId, entry: &Entry, rules: &DiskRules, count: u16) -> bool {
+        is_unfit(entry, rules, count) || self.core.replicator().is_file_expiring(partition, entry.head.logical_time)
+    }
+
+    /// Returns the partitions of a cluster member that its write log does not protect yet.
+    pub(super) fn lacking_bases(&self) -> Vec<Savable> {
+        let replicator = self.core.replicator();
+        let mut due = if self.write_log().is_of_member() { replicator.savable_with_lossy() } else { Vec::new() };
+
+        due.retain(|held| !replicator.is_based(held.partition));
+        due
+    }
+
+    /// Returns the size of the log that a restart would replay.
+    pub(super) fn log_bytes(&self) -> u64 {
+        let end = self.is_log_live().then(|| self.write_log().end());
+
+        self.dir.manifest(|manifest| {
+            let current =
+                manifest.log.as_ref().map_or(0, |chain| end.unwrap_or(chain.synced).saturating_sub(chain.start));
+            current + adopted_bytes(manifest)
+        })
+    }
+
+    /// Returns the size that the log may reach before a checkpoint.
+    pub(super) fn log_bytes_max(&self) -> u64 {
+        let file_bytes = self.dir.manifest(Manifest::file_bytes);
+        file_bytes.max(STORE_BYTES_MIN.saturating_sub(file_bytes))
+    }
+
+    /// Updates the sizes that `INFO` shows.
+    pub(super) fn publish_sizes(&self) {
+        let (base_bytes, log_start) = self.dir.manifest(|manifest| {
+            (manifest.file_bytes() + adopted_bytes(manifest), manifest.log.as_ref().map_or(0, |chain| chain.start))
+        });
+
+        self.core.saves().set_checkpoint(base_bytes, log_start);
+    }
+
+    /// Saves all keys of a standalone node as one state. `final_until` is set at shutdown.
+    pub(super) fn save_state(
+        &self,
+        metadata: &Metadata,
+        rules: &DiskRules,
+        written: &mut WrittenFiles,
+        final_until: Option<Instant>,
+    ) -> io::Result<()> {
+        written.follow_split(metadata);
+
+        // The log follows the node's view, which can be newer than the metadata of the disk thread.
+        self.core.replication().disk_writes.set_optional(false);
+
+        self.rewrite_log(|| {
+            loop {
+                let ticket = self.dir.ticket();
+                let result = self.attempt_state(metadata, rules, written, final_until);
+
+                if result.is_ok() || !self.dir.has_cleared_since(ticket) || self.is_ending.load(Relaxed) {
+                    return result;
+                }
+            }
+        })
+    }
+
+    fn save_due(&self, metadata: &Metadata, rules: &DiskRules, written: &mut WrittenFiles) -> io::Result<()> {
+        let log = self.write_log();
+
+        if metadata.is_formed() {
+            match (log.is_of_member(), metadata.has_write_log()) {
+                (true, true) => self.save_bases(metadata, rules, written)?,
+                (false, false) => return self.save_partitions(metadata, rules, written),
+                // The node has not applied the same settings yet.
+                _ => written.retry_soon(),
+            }
+        } else if !log.is_on() && !rules.survives_crash {
+            return self.save_partitions(metadata, rules, written);
+        } else if is_loading(metadata) && (self.unreadable().is_none() || self.dir.manifest(Manifest::is_one_state)) {
+            return Ok(());
+        } else if is_loading(metadata) && !log.is_on() {
+            // Only some partitions wait for their files, and the others must be saved meanwhile.
+            return self.save_partitions(metadata, rules, written);
+        } else if self.needs_new_log() || self.is_state_due(metadata, rules, written) {
+            self.save_state(metadata, rules, written, None)?;
+        }
+
+        if let Some(why) = log.failure() {
+            return Err(io::Error::other(why));
+        }
+
+        // The manifest must know that the current segment has records, so that its deletion is noticed.
+        if !written.is_segment_recorded {
+            written.is_segment_recorded = self.record_synced(log.reached(Durability::Synced));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the log needs a checkpoint of all partitions at once.
+    fn needs_new_log(&self) -> bool {
+        if !self.write_log().is_on() {
+            return false;
+        }
+
+        let log_bytes = self.log_bytes();
+        let is_too_long = log_bytes > STORE_BYTES_MIN / 2 && log_bytes > self.log_bytes_max();
+        let has_too_many_chains = self.dir.manifest(|manifest| manifest.adopted_chains().count() > SEALED_CHAINS_MAX);
+
+        !self.is_log_complete() || is_too_long || has_too_many_chains || self.core.saves().is_rewrite_requested()
+    }
+
+    /// Returns those of the `held` partitions that are due, if their interval is `every_ms`.
+    fn due(
+        &self,
+        (metadata, rules): (&Metadata, &DiskRules),
+        written: &mut WrittenFiles,
+        mut held: Vec<Savable>,
+        every_ms: Option<u64>,
+    ) -> Vec<Savable> {
+        self.collect_changes(written, &held);
+        let entries = self.dir.entries(metadata.partitions);
+        let now_ms = self.unix_ms();
+
+        held.retain(|held| {
+            // Every holder of a clean partition needs a file, because the node that loaded it may lose its own.
+            let is_clean = self.core.replicator().is_clean(held.partition);
+            let Some(entry) = entries.get(&held.partition).filter(|entry| !entry.was_empty) else {
+                return held.items > 0 && (every_ms.is_some() || is_clean);
+            };
+
+            if self.is_outdated(held.partition, entry, rules, metadata.partitions) {
+                return rules.survives_crash || is_clean || is_unfit(entry, rules, metadata.partitions);
+            }
+
+            // A clock that was set back must not suspend the saves.
+            let age_ms = now_ms.checked_sub(entry.head.written_unix_ms);
+            let is_old = every_ms.is_some_and(|every_ms| age_ms.is_none_or(|age_ms| age_ms >= every_ms));
+            let has_moved_on = metadata.is_formed() && entry.position != held.position;
+            let lacks_file = entry.file.is_none() && held.items > 0 && metadata.is_formed();
+
+            is_old && (has_moved_on || lacks_file || self.has_changed(held, entry, written))
+        });
+        held
+    }
+
+    /// Saves each partition that is due by itself.
+    fn save_partitions(&self, metadata: &Metadata, rules: &DiskRules, written: &mut WrittenFiles) -> io::Result<()> {
+        let held = self.core.replicator().savable();
+        if !self.core.replication().has_partitions(metadata.partitions) {
+            return Ok(());
+        }
+
+        self.record_empty(metadata, rules, &held, written);
+        self.drop_unfit(metadata, rules, &held);
+
+        let due = self.due((metadata, rules), written, held, rules.every_ms);
+        let before = std::mem::take(&mut written.abandoned);
+
+        if !due.is_empty() {
+            let mut checkpoint = Checkpoint::begin(self, (metadata, rules), written, Kind::Unlogged, None)?;
+            checkpoint.save(&due)?;
+
+            let unsaved = due.iter().map(|held| held.partition).filter(|it| !checkpoint.saved().contains(it));
+            let abandoned = unsaved.map(|partition| (partition, before.get(&partition).unwrap_or(&0) + 1)).collect();
+
+            drop(checkpoint);
+            written.abandoned = abandoned;
+        }
+
+        if let Some((partition, _)) = written.abandoned.iter().find(|(_, count)| **count >= ATTEMPTS_MAX) {
+            return Err(too_busy(*partition));
+        }
+
+        // A log that has been turned off is needed until the files have its keys.
+        if written.abandoned.is_empty() && self.dir.manifest(|manifest| manifest.log.is_some()) {
+            self.abandon_chain();
+            self.dir.update(|manifest, _| manifest.set_log(None));
+        }
+        Ok(())
+    }
+
+    /// Discards the files that would have to be rewritten, if no recovery could use the new ones.
+    fn drop_unfit(&self, metadata: &Metadata, rules: &DiskRules, held: &[Savable]) {
+        if rules.survives_crash {
+            return;
+        }
+
+        let entries = self.dir.entries(metadata.partitions);
+        for Savable { partition, .. } in held {
+            let Some(entry) = entries.get(partition).filter(|entry| entry.file.is_some() && entry.link.is_none())
+            else {
+                continue;
+            };
+
+            let is_of_use = self.core.replicator().is_clean(*partition) || entry.head.chain.is_some();
+            if is_unfit(entry, rules, metadata.partitions) && !is_of_use {
+                self.dir.discard(partition.slots(metadata.partitions), None);
+            }
+        }
+    }
+
+    /// Returns whether a standalone node must save its state although its log, if any, is in order.
+    fn is_state_due(&self, metadata: &Metadata, rules: &DiskRules, written: &mut WrittenFiles) -> bool {
+        let was_logged = self.dir.manifest(|manifest| manifest.log.as_ref().is_some_and(|chain| chain.is_live));
+        if was_logged && !self.write_log().is_on() {
+            return true;
+        }
+
+        // Redis's save points decide when the default namespace is saved.
+        let has_save_points = rules.default_every_ms == self.core.saves().interval_ms();
+        let every_ms = if has_save_points { rules.other_every_ms } else { rules.every_ms };
+
+        !self.due((metadata, rules), written, self.core.replicator().savable(), every_ms).is_empty()
+    }
+
+    fn attempt_state(
+        &self,
+        metadata: &Metadata,
+        rules: &DiskRules,
+        written: &mut WrittenFiles,
+        final_until: Option<Instant>,
+    ) -> io::Result<()> {
+        if is_loading(metadata) {
+            return Err(io::Error::other("some partitions have not been loaded"));
+        }
+
+        let kind = self.kind_of_new_log();
+        let mut checkpoint = Checkpoint::begin(self, (metadata, rules), written, kind, final_until)?;
+
+        // The chain has begun, so the log has every change that this misses.
+        let replicator = self.core.replicator();
+        let mut due = replicator.savable();
+        let written = checkpoint.changed(&due);
+        let entries = self.dir.entries(metadata.partitions);
+
+        let is_all_due = self.write_log().has_uncovered_keys();
+        let needs_final = final_until.is_some() && rules.has_stop;
+        due.retain(|held| {
+            let Some(entry) = entries.get(&held.partition).filter(|_| !is_all_due) else { return true };
+            let is_kept = entry.is_final() && replicator.is_clean(held.partition);
+
+            self.is_outdated(held.partition, entry, rules, metadata.partitions)
+                || !entry.tails.is_empty()
+                || (!is_kept && (needs_final || self.has_changed(held, entry, written)))
+        });
+
+        for _ in 0..ATTEMPTS_MAX {
+            checkpoint.save(&due)?;
+            due.retain(|held| !checkpoint.saved().contains(&held.partition));
+        }
+
+        match due.first() {
+            None => checkpoint.finish(),
+            Some(held) if checkpoint.should_continue() => Err(too_busy(held.partition)),
+            Some(_) if final_until.is_some() => Err(interrupted("--persist-timeout has passed".into())),
+            Some(_) => Err(interrupted("the save was interrupted".into())),
+        }
+    }
+
+    /// Takes the checkpoints that a cluster member with a write log needs.
+    fn save_bases(&self, metadata: &Metadata, rules: &DiskRules, written: &mut WrittenFiles) -> io::Result<()> {
+        // This notices a gap, which ends the chain.
+        self.append_to_log();
+        self.write_log().clear_base_request();
+
+        let chain = self.live_chain();
+        let needs_new_log = chain.as_ref().is_none_or(|chain| chain.rules != rules.sum) || self.needs_new_log();
+
+        if let Some(chain) = chain {
+            let mut due = self.lacking_bases();
+            if !needs_new_log {
+                let mut based = self.core.replicator().savable_with_lossy();
+                based.retain(|held| self.core.replicator().is_based(held.partition));
+                due.extend(self.due((metadata, rules), written, based, rules.every_ms));
+            }
+
+            if !due.is_empty() {
+                Checkpoint::begin(self, (metadata, rules), written, Kind::Bases(chain.id), None)?.save(&due)?;
+            }
+
+            // A save is abandoned if a long script keeps the partition locked.
+            if !due.is_empty() && !self.lacking_bases().is_empty() {
+                written.retry_soon();
+            }
+        }
+
+        if !needs_new_log {
+            return Ok(());
+        }
+
+        match self.rewrite_log(|| self.attempt_all_bases(metadata, rules, written)) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                self.core.saves().request_rewrite();
+                written.interruptions += 1;
+                if written.interruptions >= INTERRUPTIONS_MAX { Err(error) } else { Ok(()) }
+            }
+            result => result,
+        }
+    }
+
+    /// Saves every partition that needs the older segments.
+    fn attempt_all_bases(&self, metadata: &Metadata, rules: &DiskRules, written: &mut WrittenFiles) -> io::Result<()> {
+        let replicator = self.core.replicator();
+        let held =
+            || -> BTreeSet<PartitionId> { replicator.savable_with_lossy().iter().map(|it| it.partition).collect() };
+        self.require_needed(&held())?;
+
+        let kind = if self.is_log_live() { Kind::Rotation } else { Kind::Start };
+        let mut checkpoint = Checkpoint::begin(self, (metadata, rules), written, kind, None)?;
+
+        for _ in 0..ATTEMPTS_MAX {
+            let mut due = replicator.savable_with_lossy();
+            due.retain(|held| !checkpoint.saved().contains(&held.partition));
+            checkpoint.save(&due)?;
+        }
+
+        if !checkpoint.should_continue() {
+            return Err(interrupted("the node is stopping".into()));
+        }
+        if !self.core.replication().has_partitions(metadata.partitions) {
+            return Err(interrupted("the partitions were split during the save".into()));
+        }
+        self.require_needed(checkpoint.saved())?;
+
+        // A learner that has a base may be admitted at any moment, unless it is incomplete.
+        let held = held();
+        let unsaved = (0..metadata.partitions).map(PartitionId).filter(|it| !checkpoint.saved().contains(it));
+        for partition in unsaved.filter(|partition| replicator.is_based(*partition)) {
+            if held.contains(&partition) {
+                return Err(interrupted(format!("partition {} is locked", partition.0)));
+            }
+            replicator.give_up_base(partition);
+        }
+
+        checkpoint.finish()
+    }
+
+    /// Fails if a partition other than those in `covered` may have to be recovered from this node's log.
+    fn require_needed(&self, covered: &BTreeSet<PartitionId>) -> io::Result<()> {
+        let me = self.core.config().member();
+        let view = self.core.view();
+
+        for (partition, config) in (0..).map(PartitionId).zip(view.metadata.table.iter()) {
+            let is_listed = config.up_to_date().any(|member| *member == me);
+            if !covered.contains(&partition) && (is_listed || self.core.replicator().has_recovered(partition)) {
+                return Err(interrupted(format!("partition {} is locked or incomplete", partition.0)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the kind of a standalone node's next checkpoint.
+    fn kind_of_new_log(&self) -> Kind {
+        // This notices a gap, which ends the chain.
+        self.append_to_log();
+
+        match (self.write_log().is_on(), self.live_chain()) {
+            (true, Some(_)) => Kind::Rotation,
+            (true, None) => Kind::Start,
+            (false, _) => Kind::Window,
+        }
+    }
+
+    /// Runs a checkpoint of all partitions. If there is a write log, reports it as a rewrite, and refuses logged writes
+    /// if the log could not be started.
+    fn rewrite_log(&self, checkpoint: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let log = self.write_log();
+        let is_reported = log.is_on();
+        if is_reported {
+            self.core.saves().begin_rewrite(self.monotonic());
+        }
+
+        let result = checkpoint();
+        if is_reported {
+            self.publish_sizes();
+            self.core.saves().end_rewrite(self.monotonic(), result.is_ok());
+        }
+
+        // A cluster member's checkpoints are often interrupted, and are repeated at once.
+        let is_failure = |error: &&io::Error| !log.is_of_member() || error.kind() != io::ErrorKind::Interrupted;
+        if let Some(error) = result.as_ref().err().filter(is_failure).filter(|_| log.is_on() && !self.is_log_live()) {
+            log.set_failing(error.to_string());
+        }
+        result
+    }
+}
+
+/// Returns whether any partition of a standalone node has yet to be loaded.
+pub(super) fn is_loading(metadata: &Metadata) -> bool {
+    metadata.table.iter().any(|config| config.disk_recovery.is_some())
+}
+
+/// Returns whether an entry cannot be loaded, or may have keys that must not be on disk or belong to other partitions.
+fn is_unfit(entry: &Entry, rules: &DiskRules, count: u16) -> bool {
+    let is_shared = entry.file.is_some() && entry.head.partitions != count;
+
+    entry.head.rules != rules.sum || is_shared || entry.fault.is_some()
+}
+
+fn adopted_bytes(manifest: &Manifest) -> u64 {
+    manifest.adopted_chains().map(|chain| chain.synced - chain.start).sum()
+}
+
+fn too_busy(partition: PartitionId) -> io::Error {
+    let why = "changes faster than it can be saved, or long scripts keep it locked";
+    io::Error::other(format!("partition {} {why}", partition.0))
+}

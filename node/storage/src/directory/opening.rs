@@ -1,0 +1,234 @@
+//! Opens the store: reads the manifest, converts the files of earlier releases, and checks the listed files.
+//!
+//! | found | result |
+//! |---|---|
+//! | no manifest and no files | an empty store |
+//! | files of an earlier release | They are converted. They are newer than any manifest, whose files are preserved |
+//! | a manifest that cannot be read, or files without one | Nothing is loaded or changed until an operator acts |
+//! | the same on a cluster member without a write log | The files are preserved, and count as damaged |
+
+use super::garbage::Needed;
+use super::{Directory, State, name_of};
+use crate::file::inspect_head;
+use crate::manifest::copies::{Copies, FILE_NAMES};
+use crate::manifest::{Entry, FileName, StoredFile};
+use crate::segment::SegmentId;
+use crate::{KEPT_DIR, STORE_DIR, migration};
+use dcache_base::disk::{Disk, LocalDisk, unless_missing};
+use dcache_base::paths::parent_of;
+use dcache_protocol::{Incarnation, NodeId};
+use parking_lot::Mutex;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The IDs that a node's files may carry.
+#[derive(Clone, Copy, Debug)]
+pub struct Owners {
+    /// The node, which owns the files that it wrote as a standalone one.
+    pub node: NodeId,
+    /// Its cluster, if it is a member.
+    pub cluster: Option<NodeId>,
+    /// The last process of an earlier release that used the directory.
+    pub earlier_process: Option<Incarnation>,
+}
+
+/// The facts about a store that are known before it is opened.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Summary {
+    /// Whether anything is saved, even if it is unreadable.
+    pub has_state: bool,
+    /// The value of [`crate::manifest::Manifest::checkpoint`].
+    pub checkpoint: Option<u64>,
+}
+
+/// Describes the store in `data_dir`, without changing it.
+pub fn peek(data_dir: &Path) -> Summary {
+    let path = data_dir.join(STORE_DIR);
+    let manifest = Copies::new(&path).read(&LocalDisk).ok().flatten();
+    let is_earlier = migration::is_needed(&LocalDisk, data_dir).unwrap_or(false);
+
+    match manifest.filter(|manifest| !is_earlier || manifest.migration.has_earlier_files) {
+        Some(manifest) => Summary { has_state: !manifest.is_empty(), checkpoint: manifest.checkpoint },
+        None => Summary {
+            has_state: LocalDisk.list(&path).is_ok_and(|paths| !paths.is_empty()),
+            checkpoint: migration::stored_chain(&path),
+        },
+    }
+}
+
+impl Directory {
+    /// Opens the store in `data_dir`. [`Directory::unread`] reports a failure.
+    pub fn open(disk: Arc<dyn Disk>, data_dir: &Path, owners: Owners) -> Directory {
+        let path = data_dir.join(STORE_DIR);
+        let copies = Mutex::new(Copies::new(&path));
+        let state = Mutex::default();
+        let directory = Directory { disk, path, owners, key: None, state, copies, collecting: Mutex::default() };
+
+        if let Err(error) = directory.load() {
+            *directory.state.lock() = State { unread: Some(error.to_string()), ..State::default() };
+        }
+        directory
+    }
+
+    /// Returns the reason why the contents of the directory are unknown, if they are.
+    pub fn unread(&self) -> Option<String> {
+        self.state.lock().unread.clone()
+    }
+
+    /// Tries again to read a manifest that could not be read.
+    pub fn retry(&self) -> io::Result<()> {
+        self.read_again(&mut self.copies.lock())
+    }
+
+    /// Gives up everything in the directory, even if the manifest cannot be read.
+    pub fn reset(&self) -> io::Result<()> {
+        if self.unread().is_some() {
+            let _copies = self.copies.lock();
+            migration::remove_earlier_files(&*self.disk, parent_of(&self.path))?;
+            unless_missing(self.disk.remove_dir_all(&self.path))?;
+            self.state.lock().unread = None;
+        }
+
+        self.update(|manifest, _| manifest.clear());
+        self.state.lock().has_encrypted_files = false;
+        self.commit()?;
+        self.collect_garbage()
+    }
+
+    /// Reads the manifest if that has failed so far, and applies this process's discards to it.
+    pub(super) fn read_again(&self, copies: &mut Copies) -> io::Result<()> {
+        let Some(why) = self.unread() else { return Ok(()) };
+
+        // A new directory does all the work of a start. Only its result is taken over.
+        let fresh = Directory::open(self.disk.clone(), parent_of(&self.path), self.owners);
+        let mut loaded = fresh.state.into_inner();
+        if loaded.unread.is_some() {
+            return Err(io::Error::other(why));
+        }
+        *copies = fresh.copies.into_inner();
+
+        let mut state = self.state.lock();
+        state.outdatings.apply_all(&mut loaded.manifest);
+        for (slots, record) in state.manifest.emptied.iter() {
+            loaded.manifest.emptied.insert(slots, *record);
+        }
+
+        let outdatings = std::mem::take(&mut state.outdatings);
+        let kept = std::mem::take(&mut state.kept);
+        *state = State { outdatings, kept, is_changed: loaded.is_changed || state.is_changed, ..loaded };
+        Ok(())
+    }
+
+    fn load(&self) -> io::Result<()> {
+        let disk = &*self.disk;
+        let data_dir = parent_of(&self.path);
+
+        let mut copies = self.copies.lock();
+        copies.settle(disk);
+        let manifest = copies.read(disk)?;
+        let is_changed = manifest.is_some() && !copies.are_equal;
+        drop(copies);
+
+        let paths = unless_missing(disk.list(&self.path))?.unwrap_or_default();
+        let is_found = manifest.is_some();
+        let manifest = manifest.unwrap_or_default();
+        let is_converted = manifest.migration.has_earlier_files;
+
+        let listed = manifest.entries.values().filter_map(|entry| Some(entry.file?.name));
+        let present = paths.iter().filter_map(|path| FileName::parse(name_of(path)));
+        let next_serial = listed.chain(present).map(|name| name.serial).max().unwrap_or(0) + 1;
+
+        let committed = Needed::by(&manifest);
+        let attempted = committed.clone();
+        *self.state.lock() =
+            State { manifest, is_changed, is_created: is_found, committed, attempted, next_serial, ..State::default() };
+
+        if is_converted || migration::is_needed(disk, data_dir)? {
+            let why = |error: io::Error| io::Error::other(format!("cannot convert {}: {error}", self.path.display()));
+            self.migrate(is_converted).map_err(why)?;
+        } else if !is_found {
+            self.handle_lost_manifest(&paths)?;
+        }
+
+        self.inspect_files();
+        self.state.lock().has_garbage = true;
+        Ok(())
+    }
+
+    fn migrate(&self, is_converted: bool) -> io::Result<()> {
+        let disk = &*self.disk;
+        let data_dir = parent_of(&self.path);
+
+        if !is_converted {
+            if !self.is_empty() {
+                self.keep()?;
+                tracing::warn!("an earlier release has written to the store; the files before are in {KEPT_DIR}/");
+            }
+
+            let mut next_serial = self.state.lock().next_serial;
+            let converted = migration::convert(disk, data_dir, self.owners, &mut next_serial)?;
+            self.state.lock().next_serial = next_serial;
+
+            if converted.has_orphaned_log {
+                tracing::warn!("the write log has no log.json, and is not replayed; it is preserved in {KEPT_DIR}/");
+                self.keep_earlier_files()?;
+            }
+
+            // The links must be durable before they are listed.
+            unless_missing(self.sync())?;
+            self.update(|manifest, _| *manifest = converted.manifest);
+        }
+
+        self.commit()?;
+        migration::remove_earlier_files(disk, data_dir)?;
+
+        self.update(|manifest, _| manifest.migration.has_earlier_files = false);
+        self.commit()
+    }
+
+    fn keep_earlier_files(&self) -> io::Result<()> {
+        let dir = self.new_kept_dir()?;
+
+        for path in self.disk.list(&self.path)? {
+            let is_new = FileName::parse(name_of(&path)).is_some() || FILE_NAMES.contains(&name_of(&path));
+            if !is_new && path.extension().is_some() {
+                self.disk.link_or_copy(&path, &dir.join(name_of(&path)))?;
+            }
+        }
+        self.disk.sync_dir(&dir)
+    }
+
+    /// Fails if there are files, unless the other nodes can replace them.
+    fn handle_lost_manifest(&self, paths: &[PathBuf]) -> io::Result<()> {
+        let names = || paths.iter().filter_map(|path| FileName::parse(name_of(path)));
+        let has_log = paths.iter().any(|path| SegmentId::parse(name_of(path)).is_some());
+        if names().next().is_none() && !has_log {
+            return Ok(());
+        }
+
+        let why = format!("both copies of the manifest in {} are missing or damaged", self.path.display());
+        if has_log || self.owners.cluster.is_none() {
+            return Err(io::Error::other(why));
+        }
+
+        tracing::error!("{why}; the files are not loaded, and are preserved in {KEPT_DIR}/");
+        self.state.lock().unread = Some(why);
+        self.keep()?;
+        self.state.lock().unread = None;
+
+        // The entries refer to files that are gone, so their keys are reported as lost.
+        for name in names() {
+            let path = self.path.join(name.to_string());
+            let head = inspect_head(&*self.disk, &path);
+            self.disk.remove_file(&path)?;
+
+            if let Ok(head) = head {
+                let slots = head.partition.slots(head.partitions);
+                let entry = Entry { head, file: Some(StoredFile { name, bytes: 0, stamp: 0 }), ..Entry::default() };
+                self.update(|manifest, _| manifest.entries.insert(slots, entry));
+            }
+        }
+        Ok(())
+    }
+}
