@@ -21,6 +21,7 @@ mod mixed;
 mod net;
 mod operator;
 mod persistence;
+mod power_cuts;
 mod process;
 mod restarts;
 mod runs;

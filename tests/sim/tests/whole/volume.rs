@@ -17,7 +17,7 @@ pub const DATA_DIR: &str = "/data";
 /// The contents of all files, by path.
 pub type Contents = BTreeMap<PathBuf, Vec<u8>>;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Inode {
     bytes: Vec<u8>,
     /// The number of bytes that survive a power loss.
@@ -95,12 +95,22 @@ impl Volume {
         }
     }
 
-    pub fn file(&self, path: &Path) -> Option<Vec<u8>> {
-        self.files.get(path).map(|inode| inode.lock().bytes.clone())
-    }
-
     pub fn contents(&self) -> Contents {
         self.files.iter().map(|(path, inode)| (path.clone(), inode.lock().bytes.clone())).collect()
+    }
+
+    /// Returns an independent copy, in which the same changes are not synced.
+    pub fn clone_files(&self) -> Volume {
+        let mut copies = BTreeMap::new();
+        let mut copy = |files: &BTreeMap<PathBuf, Arc<Mutex<Inode>>>| {
+            let mut of_inode = |inode: &Arc<Mutex<Inode>>| {
+                let fresh = || Arc::new(Mutex::new(inode.lock().clone()));
+                Arc::clone(copies.entry(Arc::as_ptr(inode)).or_insert_with(fresh))
+            };
+            files.iter().map(|(path, inode)| (path.clone(), of_inode(inode))).collect()
+        };
+
+        Volume { files: copy(&self.files), durable: copy(&self.durable), ..Volume::default() }
     }
 
     /// Replaces all files, durably.
