@@ -356,6 +356,17 @@ fn stored_stamps_match_their_files() {
 }
 
 #[test]
+fn stored_manifest_lists_files_and_logs() {
+    let home = Home::new();
+    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/write-log/manifest"), &home.path().join("data"));
+
+    let node = start(&home, &[]);
+    let mut client = connect(&node);
+    assert_eq!(client.request(&["LRANGE", "list", "0", "-1"]), "*3\r\n$4\r\nfile\r\n$4\r\ntail\r\n$4\r\nlink\r\n");
+    assert_eq!(client.request(&["DBSIZE"]), ":1\r\n");
+}
+
+#[test]
 fn new_cluster_keeps_the_log() {
     let home = Home::new();
     let (mut node, _) = with_log(&home, &[]);
