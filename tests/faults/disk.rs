@@ -224,10 +224,11 @@ fn nearly_full_disk_replaces_files_one_by_one() {
     let disk = Disk::of_size(&lab, "n1", "24m");
     let keys = || (0..64).map(|number| format!("key:{number}"));
 
-    // The second save has room for about a third of the keys beside the first.
-    for letter in ["a", "b"] {
+    // Each later save has room for about a third of the keys beside the earlier one.
+    for (letter, persist) in [("a", "stop"), ("b", "stop"), ("c", "1h")] {
         let mut node = disk.start(&lab, 0);
         node.wait_until_ready();
+        node.ok(&lab.home, &["namespace", "set", "default", "--persist", persist]);
 
         let mut client = RespClient::connect(&node.gateway);
         for key in keys() {
@@ -241,7 +242,7 @@ fn nearly_full_disk_replaces_files_one_by_one() {
     let node = disk.start(&lab, 0);
     node.wait_until_ready();
     let mut client = RespClient::connect(&node.gateway);
-    assert!(keys().all(|key| client.request(&["GETRANGE", &key, "0", "0"]) == "$1\r\nb\r\n"));
+    assert!(keys().all(|key| client.request(&["GETRANGE", &key, "0", "0"]) == "$1\r\nc\r\n"));
 }
 
 #[test]

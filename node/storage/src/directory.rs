@@ -20,7 +20,8 @@ pub use drafts::{Draft, Outdatings, Ticket, UnsyncedFile};
 pub use opening::{Owners, Summary, peek};
 
 use crate::manifest::copies::Copies;
-use crate::manifest::{Entry, Fault, Manifest};
+use crate::manifest::{Chain, Entry, Fault, Manifest};
+use crate::migration::Unreadable;
 use crate::seal::{KEYS_FILE, SecretKey};
 use crate::slot_map::ALL_SLOTS;
 use crate::space;
@@ -138,14 +139,19 @@ impl Directory {
         self.state.lock().discard(slots, database)
     }
 
-    /// Like [`Directory::discard`] for all slots. Returns `None` and does nothing if the manifest's chain is live, and
-    /// therefore has the flush as a record.
-    pub fn discard_unless_logged(&self, database: Option<u16>) -> Option<bool> {
+    /// Like [`Directory::discard`], unless `has_record` returns `true` for the manifest's chain. Its second argument says
+    /// whether records are appended to that chain. No checkpoint can replace the chain meanwhile.
+    pub fn discard_unless_logged(
+        &self,
+        slots: SlotRange,
+        database: Option<u16>,
+        has_record: impl FnOnce(&Chain, bool) -> bool,
+    ) -> Option<bool> {
         let mut state = self.state.lock();
         let log = state.manifest.log.as_ref();
-        let is_logged = log.is_some_and(|chain| chain.is_live && state.active_chain == Some(chain.id));
+        let is_logged = log.is_some_and(|chain| has_record(chain, state.active_chain == Some(chain.id)));
 
-        (!is_logged).then(|| state.discard(ALL_SLOTS, database))
+        (!is_logged).then(|| state.discard(slots, database))
     }
 
     /// Sets or clears the reason why `slots` cannot be loaded, unless their state is no longer that of `entry`.
@@ -175,7 +181,7 @@ impl Directory {
         if !self.state.lock().is_changed {
             return Ok(());
         }
-        self.read_again(&mut copies)?;
+        self.read_again(&mut copies, Unreadable::Await)?;
 
         let mut state = self.state.lock();
         state.manifest.prune();

@@ -93,6 +93,8 @@ pub struct FileName {
 pub enum Fault {
     /// A file cannot be read at the moment, and is retried.
     Unreadable(String),
+    /// The same for one of the tails.
+    UnreadableTail(String),
     /// The keys do not fit in memory. That is not retried.
     Oversized(String),
     /// A file is missing or corrupt.
@@ -247,10 +249,27 @@ impl Entry {
         self.tails.iter().any(|(chain, _)| *chain == id)
     }
 
+    /// Gives up all records after the first `count` tails.
+    pub fn cut_tails(&mut self, count: usize) {
+        self.tails.truncate(count);
+        self.link = None;
+        self.position.seq = 0;
+        self.mark_incomplete();
+    }
+
+    /// Records that the state may lack acknowledged writes.
+    pub fn mark_incomplete(&mut self) {
+        self.head.is_final = false;
+
+        if let Some(log) = &mut self.head.log {
+            log.complete_for.clear();
+        }
+    }
+
     /// Returns the reason why the state must be waited for, if it may still become available.
     pub fn unreadable(&self) -> Option<&str> {
         match &self.fault {
-            Some(Fault::Unreadable(why) | Fault::Oversized(why)) => Some(why),
+            Some(Fault::Unreadable(why) | Fault::UnreadableTail(why) | Fault::Oversized(why)) => Some(why),
             Some(Fault::Damaged(_)) | None => None,
         }
     }

@@ -53,6 +53,15 @@ pub struct Unfinished {
     pub lacks_links: bool,
 }
 
+/// The treatment of an earlier file that cannot be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unreadable {
+    /// The conversion fails.
+    Await,
+    /// The file counts as missing, at the operator's request.
+    GiveUp,
+}
+
 /// The result of [`convert`].
 pub(crate) struct Converted {
     pub manifest: Manifest,
@@ -123,9 +132,23 @@ struct Conversion<'a> {
     disk: &'a dyn Disk,
     store: PathBuf,
     owners: Owners,
+    unreadable: Unreadable,
     log: Option<LogFile>,
     entries: BTreeMap<PartitionId, Entry>,
     next_serial: &'a mut u64,
+}
+
+impl Unreadable {
+    /// Returns the result of reading `path`, or `None` if the file is given up.
+    fn filter<T>(self, path: &Path, read: io::Result<Option<T>>) -> io::Result<Option<T>> {
+        match read {
+            Err(error) if self == Unreadable::GiveUp => {
+                tracing::warn!("giving up {}: {error}", path.display());
+                Ok(None)
+            }
+            read => read.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
+        }
+    }
 }
 
 impl Unfinished {
@@ -207,6 +230,7 @@ pub(crate) fn convert(
     disk: &dyn Disk,
     data_dir: &Path,
     owners: Owners,
+    unreadable: Unreadable,
     next_serial: &mut u64,
 ) -> io::Result<Converted> {
     let store = data_dir.join(STORE_DIR);
@@ -214,18 +238,21 @@ pub(crate) fn convert(
     let split_count = paths.iter().filter_map(|path| count_of(path)).max();
     let files_dir = split_count.map_or_else(|| store.clone(), |count| store.join(count.to_string()));
 
-    let log: Option<LogFile> = disk.read(&store.join(LOG_FILE))?.map(|it| serde_json::from_slice(&it)).transpose()?;
+    let log_path = store.join(LOG_FILE);
+    let log = disk.read(&log_path).and_then(|bytes| Ok(bytes.map(|it| serde_json::from_slice(&it)).transpose()?));
+    let log: Option<LogFile> = unreadable.filter(&log_path, log)?;
     let has_orphaned_log = log.is_none() && paths.iter().any(|path| SegmentId::parse(name_of(path)).is_some());
 
-    let mut conversion = Conversion { disk, store, owners, log, entries: BTreeMap::new(), next_serial };
+    let mut conversion = Conversion { disk, store, owners, unreadable, log, entries: BTreeMap::new(), next_serial };
     conversion.add_files(&files_dir)?;
-    if let Some(last) = read_or_ignore(disk, &files_dir.join(LAST_FILE))? {
+    if let Some(last) = read_or_ignore(disk, unreadable, &files_dir.join(LAST_FILE))? {
         conversion.apply_shutdown(last);
     }
-    conversion.apply_unserved(read_or_ignore(disk, &data_dir.join(UNSERVED_FILE))?);
+    conversion.apply_unserved(read_or_ignore(disk, unreadable, &data_dir.join(UNSERVED_FILE))?);
 
     let mut manifest = conversion.into_manifest(split_count);
-    let mut emptied: Vec<EmptyPartition> = read_or_ignore(disk, &data_dir.join(EMPTY_FILE))?.unwrap_or_default();
+    let mut emptied: Vec<EmptyPartition> =
+        read_or_ignore(disk, unreadable, &data_dir.join(EMPTY_FILE))?.unwrap_or_default();
     emptied.sort_by_key(|it| it.partitions);
 
     for EmptyPartition { partition, partitions, record } in emptied {
@@ -253,7 +280,7 @@ impl Conversion<'_> {
         }
         for path in &paths {
             let Some(number) = name_of(path).strip_suffix(".next").and_then(|it| it.parse().ok()) else { continue };
-            let chain = inspect_intact(self.disk, path)?.and_then(|summary| summary.head.any_chain());
+            let chain = self.inspect(path)?.and_then(|summary| summary.head.any_chain());
 
             if chain.is_some() && chain == self.log.as_ref().map(|log| log.chain) {
                 files.insert(PartitionId(number), (path, BTreeSet::new()));
@@ -262,12 +289,16 @@ impl Conversion<'_> {
 
         for (partition, (path, flushed)) in files {
             let name = self.new_name(partition);
-            let entry = match inspect_intact(self.disk, path)? {
+            let entry = match self.inspect(path)? {
                 Some(summary) => Entry::of_file(name, summary),
-                None => self.damaged_entry(name, unless_corrupt(inspect_head(self.disk, path))?),
+                None => self.damaged_entry(name, inspect_head(self.disk, path).ok()),
             };
 
-            self.disk.link_or_copy(path, &self.store.join(name.to_string()))?;
+            // A file that has been given up may be impossible to link.
+            let linked = self.disk.link_or_copy(path, &self.store.join(name.to_string()));
+            if self.unreadable == Unreadable::Await || entry.file.is_some_and(|file| file.stamp != 0) {
+                linked?;
+            }
             self.entries.insert(partition, Entry { flushed, ..entry });
         }
 
@@ -285,6 +316,11 @@ impl Conversion<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns the summary of a partition file, or `None` if it is corrupt or given up.
+    fn inspect(&self, path: &Path) -> io::Result<Option<FileSummary>> {
+        self.unreadable.filter(path, unless_corrupt(inspect(self.disk, path)))
     }
 
     fn new_name(&mut self, partition: PartitionId) -> FileName {
@@ -470,16 +506,9 @@ fn count_of(path: &Path) -> Option<u16> {
     name_of(path).parse().ok().filter(|count: &u16| count.is_power_of_two() && *count <= SLOTS)
 }
 
-/// Returns the summary of a partition file, or `None` if it is corrupt.
-fn inspect_intact(disk: &dyn Disk, path: &Path) -> io::Result<Option<FileSummary>> {
-    let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-
-    unless_corrupt(inspect(disk, path)).map_err(with_path)
-}
-
 /// Reads a JSON file. One that is corrupt is logged and ignored.
-fn read_or_ignore<T: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> io::Result<Option<T>> {
+fn read_or_ignore<T: DeserializeOwned>(disk: &dyn Disk, unreadable: Unreadable, path: &Path) -> io::Result<Option<T>> {
     let log = |error: &serde_json::Error| tracing::error!("ignoring {}, which is corrupt: {error}", path.display());
 
-    Ok(disk.read(path)?.and_then(|bytes| serde_json::from_slice(&bytes).inspect_err(log).ok()))
+    Ok(unreadable.filter(path, disk.read(path))?.and_then(|bytes| serde_json::from_slice(&bytes).inspect_err(log).ok()))
 }

@@ -345,6 +345,11 @@ impl<'a> Checkpoint<'a> {
     fn publish(&mut self, is_last: bool) -> io::Result<()> {
         let store = self.store;
 
+        // Once the manifest names the chain, only that records a flush.
+        if is_last && self.kind == Kind::Start {
+            store.write_log().end_waiver();
+        }
+
         // A flush up to here is a record of a window, and a later one is not.
         let logged_until = store.dir.ticket();
 
@@ -561,6 +566,24 @@ mod tests {
     use super::*;
     use crate::persist::fixture::{execute, serve, start_with};
     use dcache_protocol::Consistency;
+
+    #[test]
+    fn database_flush_starts_a_save() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let start = |count| start_with(dir.path(), count, Persist::Every(3_600_000), Consistency::Eventual);
+
+        let (store, metadata) = start(1);
+        store.core.saves().stand_in_for_redis(None);
+        serve(&store, &metadata, "SET key moved\r\n");
+        store.save_now().expect("the keys are saved");
+
+        execute(&store, "MOVE key 1\r\nFLUSHDB\r\n");
+        store.writing.lock().retry_soon();
+        store.step(&metadata);
+
+        let (store, metadata) = start(2);
+        assert_eq!(serve(&store, &metadata, "SELECT 1\r\nGET key\r\n"), "+OK\r\n$5\r\nmoved\r\n");
+    }
 
     #[test]
     fn flush_during_a_checkpoint_hides_no_later_write() {

@@ -18,6 +18,7 @@ use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::{PartitionId, SlotRange};
 use dcache_replication::persistence_hook::PersistenceHook;
 use dcache_state::clients::Wake;
+use dcache_storage::manifest::Chain;
 use dcache_storage::{ALL_SLOTS, KEPT_DIR};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -124,7 +125,8 @@ impl Store {
         }
 
         // The log has the flush, and a checkpoint removes the keys from the disk.
-        let needs_commit = self.dir.discard_unless_logged(database);
+        let needs_commit =
+            self.dir.discard_unless_logged(ALL_SLOTS, database, |chain, is_active| chain.is_live && is_active);
         if needs_commit.is_none() && database.is_none() {
             self.core.saves().request_rewrite();
         }
@@ -134,16 +136,16 @@ impl Store {
     /// Like [`Store::discard_alone`], for a cluster member's own flush, or for a replica in `slots`.
     fn discard_on_member(&self, metadata: &Metadata, slots: Option<SlotRange>, database: Option<u16>) -> bool {
         // A flush is a record of the log, and a full sync ends with a new file.
-        let has_log = self.dir.manifest(|manifest| manifest.log.as_ref().is_some_and(|chain| chain.is_of_member));
-        if has_log && (self.write_log().is_on() || self.awaits_seal()) {
+        let is_logging = self.write_log().is_on() || self.awaits_seal();
+        let has_record = |chain: &Chain, _| chain.is_of_member && is_logging;
+        let spared = database.filter(|_| !is_broken(Rule::FlushesSpareOtherDatabases));
+
+        let Some(needs_commit) = self.dir.discard_unless_logged(slots.unwrap_or(ALL_SLOTS), spared, has_record) else {
             if slots.is_none() {
                 self.core.saves().request_rewrite();
             }
             return false;
-        }
-
-        let spared = database.filter(|_| !is_broken(Rule::FlushesSpareOtherDatabases));
-        let needs_commit = self.dir.discard(slots.unwrap_or(ALL_SLOTS), spared);
+        };
 
         let is_recorded = slots.is_none() && metadata.persists();
         if is_recorded {

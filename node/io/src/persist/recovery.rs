@@ -273,7 +273,7 @@ impl Store {
             match (&read, states[load.partition.index()]) {
                 (Ok(()), Some((_, omissions))) => _ = outcomes.insert(load.partition, omissions),
                 (read, _) => {
-                    let fault = read.as_ref().err().map(|error| Fault::Unreadable(error.to_string()));
+                    let fault = read.as_ref().err().map(|error| Fault::UnreadableTail(error.to_string()));
                     self.dir.set_fault(load.partition.slots(count), &load.entry, fault);
                     outcomes.remove(&load.partition);
                 }

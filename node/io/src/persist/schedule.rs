@@ -310,6 +310,11 @@ impl Store {
                 return rules.survives_crash || is_clean || is_unfit(entry, rules, metadata.partitions);
             }
 
+            // The other databases are as of an earlier moment than the flushed one.
+            if !entry.flushed.is_empty() && entry.head.chain.is_some() && rules.survives_crash {
+                return true;
+            }
+
             // A clock that was set back must not suspend the saves.
             let age_ms = now_ms.checked_sub(entry.head.written_unix_ms);
             let is_old = every_ms.is_some_and(|every_ms| age_ms.is_none_or(|age_ms| age_ms >= every_ms));
@@ -483,7 +488,7 @@ impl Store {
             || -> BTreeSet<PartitionId> { replicator.savable_with_lossy().iter().map(|it| it.partition).collect() };
         self.require_needed(&held())?;
 
-        let kind = if self.is_log_live() { Kind::Rotation } else { Kind::Start };
+        let kind = if self.live_chain().is_some() { Kind::Rotation } else { Kind::Start };
         let mut checkpoint = Checkpoint::begin(self, (metadata, rules), written, kind, None)?;
 
         for _ in 0..ATTEMPTS_MAX {

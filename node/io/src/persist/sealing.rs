@@ -181,7 +181,7 @@ impl Store {
             // The partitions of a standalone node are complete together or not at all.
             if !is_whole && !metadata.is_formed() {
                 for entry in manifest.entries.values_in(ALL_SLOTS) {
-                    mark_incomplete(entry);
+                    entry.mark_incomplete();
                 }
             }
         });
@@ -198,7 +198,8 @@ impl Store {
         // Clients are about to see these writes, so none may exist only in the page cache.
         self.dir.forget_cached(chain)?;
         if !is_broken(Rule::ReplayedSegmentsAreSynced) {
-            self.dir.sync_chain(chain)?;
+            let failed = |error| io::Error::other(format!("the write log in {}: {error}", self.dir.path().display()));
+            self.dir.sync_chain(chain).or_else(|error| self.tolerate(failed(error)))?;
         }
 
         let intact = self.survey(chain, u64::MAX, survey)?;
@@ -284,18 +285,7 @@ fn cut_chain(manifest: &mut Manifest, id: u64, end: u64) {
 
     for entry in manifest.entries.values_in(ALL_SLOTS) {
         if let Some(index) = entry.tails.iter().position(|(chain, tail)| *chain == id && tail.to > end) {
-            entry.tails.truncate(index + 1);
-            entry.link = None;
-            entry.position.seq = 0;
-            mark_incomplete(entry);
+            entry.cut_tails(index + 1);
         }
-    }
-}
-
-fn mark_incomplete(entry: &mut Entry) {
-    entry.head.is_final = false;
-
-    if let Some(log) = &mut entry.head.log {
-        log.complete_for.clear();
     }
 }

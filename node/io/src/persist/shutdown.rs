@@ -7,6 +7,7 @@ use super::Store;
 use super::checkpoint::{Checkpoint, Kind};
 use super::rules::DiskRules;
 use super::schedule::{WrittenFiles, is_loading};
+use dcache_base::disk::is_full;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::Position;
@@ -29,7 +30,7 @@ enum Shortcut {
 
 impl Store {
     /// Saves all changed partitions at shutdown, after the node has stopped serving. A partition that is not saved
-    /// within `timeout` keeps its previous file. Fails if any key that should be persisted is not on disk, unless
+    /// within `timeout` keeps its previous file, and so do all that form one state with it. Fails if any key that should be persisted is not on disk, unless
     /// `timeout` is zero.
     pub fn write_last(&self, metadata: &Metadata, timeout: Duration) -> io::Result<()> {
         self.is_ending.store(true, Relaxed);
@@ -113,7 +114,19 @@ impl Store {
         }
 
         // A node that has served nothing leaves its files as they are.
-        if held.is_empty() { Ok(()) } else { self.save_state(metadata, rules, written, Some(until)) }
+        if held.is_empty() {
+            return Ok(());
+        }
+
+        // Replacing one file at a time needs far less space. A write log and Redis's saves promise one state, though.
+        let may_mix = !self.write_log().is_on() && self.core.saves().interval_ms().is_none();
+        match self.save_state(metadata, rules, written, Some(until)) {
+            Err(error) if is_full(&error) && may_mix => {
+                self.collect_garbage();
+                self.save_last_partitions(metadata, rules, written, held, until)
+            }
+            result => result,
+        }
     }
 
     /// Saves the `held` partitions, one independently of the other.

@@ -15,9 +15,9 @@ use dcache_cluster::metadata::Metadata;
 use dcache_protocol::PartitionId;
 use dcache_replication::saving::Savable;
 use dcache_storage::invalidation_log::InvalidationLog;
-use dcache_storage::manifest::{Entry, Manifest};
+use dcache_storage::manifest::{Entry, Fault, Manifest};
 use dcache_storage::seal::{self, KEYS_FILE, SecretKey};
-use dcache_storage::{Directory, KeySource};
+use dcache_storage::{ALL_SLOTS, Directory, KEPT_DIR, KeySource};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
@@ -133,17 +133,46 @@ impl Store {
     pub fn discard_unreadable(&self) -> io::Result<usize> {
         let partitions = self.unreadable_partitions(self.core.view().metadata.partitions);
 
+        // A cause that has been fixed must cost no keys.
+        *self.retry_at.lock() = Duration::ZERO;
         if self.locked.is_some() {
+            self.retry_unreadable();
+        }
+
+        if self.dir.unread().is_some() {
+            self.dir.give_up_unread()?;
+        } else if self.is_unlockable.load(Relaxed) {
+            return Err(io::Error::other("the files are readable again; restart the node to load them"));
+        } else if self.locked.is_some() {
             self.dir.reset()?;
             self.invalidations.end()?;
             unless_missing(self.disk.remove_file(&self.data_dir.join(KEYS_FILE)))?;
         } else {
-            self.dir.update(|manifest, _| manifest.entries.retain(|entry| entry.unreadable().is_none()));
-            self.dir.commit()?;
+            self.discard_unreadable_entries()?;
             self.sealing.accept_loss();
         }
 
         tracing::warn!(partitions = partitions.len(), "discarded the unreadable files at an operator's request");
         Ok(partitions.len())
+    }
+
+    /// Removes the entries whose files cannot be read, and the tails that cannot be.
+    fn discard_unreadable_entries(&self) -> io::Result<()> {
+        let lacks_tails = |entry: &Entry| matches!(entry.fault, Some(Fault::UnreadableTail(_)));
+
+        if self.dir.manifest(|manifest| manifest.entries.values().any(lacks_tails))
+            && let Err(error) = self.dir.keep()
+        {
+            tracing::error!("cannot keep the files in {KEPT_DIR}/: {error}");
+        }
+
+        self.dir.update(|manifest, _| {
+            for entry in manifest.entries.values_in(ALL_SLOTS).filter(|entry| lacks_tails(entry)) {
+                entry.fault = None;
+                entry.cut_tails(0);
+            }
+            manifest.entries.retain(|entry| entry.unreadable().is_none());
+        });
+        self.dir.commit()
     }
 }

@@ -152,6 +152,14 @@ impl WriteLog {
         self.progress.is_waived.store(true, Release);
     }
 
+    /// Makes replies wait for a log that is about to take effect, however long that takes.
+    pub fn end_waiver(&self) {
+        self.progress.change(|state| {
+            state.enabled_at = state.enabled_at.map(|_| Duration::MAX);
+            self.progress.is_waived.store(false, Release);
+        });
+    }
+
     /// Reports that the log cannot be written, until [`WriteLog::set_healthy`].
     pub fn set_failing(&self, why: String) {
         self.progress.is_waived.store(false, Release);
@@ -238,7 +246,7 @@ impl WriteLog {
 
         progress.change(|state| {
             if let Some(enabled_at) = state.enabled_at {
-                is_waived = now >= enabled_at + FIRST_CHECKPOINT_WAIT;
+                is_waived = now.saturating_sub(enabled_at) >= FIRST_CHECKPOINT_WAIT;
                 progress.is_waived.fetch_or(is_waived, Release);
                 return;
             }

@@ -12,6 +12,7 @@ use super::{Directory, State, name_of};
 use crate::file::inspect_head;
 use crate::manifest::copies::{Copies, FILE_NAMES};
 use crate::manifest::{Entry, FileName, StoredFile};
+use crate::migration::Unreadable;
 use crate::segment::SegmentId;
 use crate::{KEPT_DIR, STORE_DIR, migration};
 use dcache_base::disk::{Disk, LocalDisk, unless_missing};
@@ -60,12 +61,16 @@ pub fn peek(data_dir: &Path) -> Summary {
 impl Directory {
     /// Opens the store in `data_dir`. [`Directory::unread`] reports a failure.
     pub fn open(disk: Arc<dyn Disk>, data_dir: &Path, owners: Owners) -> Directory {
+        Directory::open_with(disk, data_dir, owners, Unreadable::Await)
+    }
+
+    fn open_with(disk: Arc<dyn Disk>, data_dir: &Path, owners: Owners, unreadable: Unreadable) -> Directory {
         let path = data_dir.join(STORE_DIR);
         let copies = Mutex::new(Copies::new(&path));
         let state = Mutex::default();
         let directory = Directory { disk, path, owners, key: None, state, copies, collecting: Mutex::default() };
 
-        if let Err(error) = directory.load() {
+        if let Err(error) = directory.load(unreadable) {
             *directory.state.lock() = State { unread: Some(error.to_string()), ..State::default() };
         }
         directory
@@ -78,18 +83,29 @@ impl Directory {
 
     /// Tries again to read a manifest that could not be read.
     pub fn retry(&self) -> io::Result<()> {
-        self.read_again(&mut self.copies.lock())
+        self.read_again(&mut self.copies.lock(), Unreadable::Await)
     }
 
-    /// Gives up everything in the directory, even if the manifest cannot be read.
-    pub fn reset(&self) -> io::Result<()> {
-        if self.unread().is_some() {
-            let _copies = self.copies.lock();
-            migration::remove_earlier_files(&*self.disk, parent_of(&self.path))?;
-            unless_missing(self.disk.remove_dir_all(&self.path))?;
-            self.state.lock().unread = None;
+    /// Gives up what has kept the directory from being read. An earlier release's store is converted without its
+    /// unreadable files. Files without a manifest move to [`KEPT_DIR`].
+    pub fn give_up_unread(&self) -> io::Result<()> {
+        let is_earlier = migration::is_needed(&*self.disk, parent_of(&self.path))?;
+        let read = self.read_again(&mut self.copies.lock(), Unreadable::GiveUp);
+        if is_earlier || read.is_ok() {
+            return read;
         }
 
+        if let Err(error) = self.keep() {
+            tracing::error!("cannot keep the files in {KEPT_DIR}/: {error}");
+        }
+
+        let mut copies = self.copies.lock();
+        unless_missing(self.disk.remove_dir_all(&self.path))?;
+        self.read_again(&mut copies, Unreadable::Await)
+    }
+
+    /// Deletes all saved state.
+    pub fn reset(&self) -> io::Result<()> {
         self.update(|manifest, _| manifest.clear());
         self.state.lock().has_encrypted_files = false;
         self.commit()?;
@@ -97,13 +113,15 @@ impl Directory {
     }
 
     /// Reads the manifest if that has failed so far, and applies this process's discards to it.
-    pub(super) fn read_again(&self, copies: &mut Copies) -> io::Result<()> {
-        let Some(why) = self.unread() else { return Ok(()) };
+    pub(super) fn read_again(&self, copies: &mut Copies, unreadable: Unreadable) -> io::Result<()> {
+        if self.unread().is_none() {
+            return Ok(());
+        }
 
         // A new directory does all the work of a start. Only its result is taken over.
-        let fresh = Directory::open(self.disk.clone(), parent_of(&self.path), self.owners);
+        let fresh = Directory::open_with(self.disk.clone(), parent_of(&self.path), self.owners, unreadable);
         let mut loaded = fresh.state.into_inner();
-        if loaded.unread.is_some() {
+        if let Some(why) = loaded.unread {
             return Err(io::Error::other(why));
         }
         *copies = fresh.copies.into_inner();
@@ -120,7 +138,7 @@ impl Directory {
         Ok(())
     }
 
-    fn load(&self) -> io::Result<()> {
+    fn load(&self, unreadable: Unreadable) -> io::Result<()> {
         let disk = &*self.disk;
         let data_dir = parent_of(&self.path);
 
@@ -146,7 +164,7 @@ impl Directory {
 
         if is_converted || migration::is_needed(disk, data_dir)? {
             let why = |error: io::Error| io::Error::other(format!("cannot convert {}: {error}", self.path.display()));
-            self.migrate(is_converted).map_err(why)?;
+            self.migrate(is_converted, unreadable).map_err(why)?;
         } else if !is_found {
             self.handle_lost_manifest(&paths)?;
         }
@@ -156,7 +174,7 @@ impl Directory {
         Ok(())
     }
 
-    fn migrate(&self, is_converted: bool) -> io::Result<()> {
+    fn migrate(&self, is_converted: bool, unreadable: Unreadable) -> io::Result<()> {
         let disk = &*self.disk;
         let data_dir = parent_of(&self.path);
 
@@ -166,8 +184,10 @@ impl Directory {
                 tracing::warn!("an earlier release has written to the store; the files before are in {KEPT_DIR}/");
             }
 
+            self.remove_unlisted_links()?;
+
             let mut next_serial = self.state.lock().next_serial;
-            let converted = migration::convert(disk, data_dir, self.owners, &mut next_serial)?;
+            let converted = migration::convert(disk, data_dir, self.owners, unreadable, &mut next_serial)?;
             self.state.lock().next_serial = next_serial;
 
             if converted.has_orphaned_log {
@@ -185,6 +205,15 @@ impl Directory {
 
         self.update(|manifest, _| manifest.migration.has_earlier_files = false);
         self.commit()
+    }
+
+    /// Deletes the links of a conversion that has failed.
+    fn remove_unlisted_links(&self) -> io::Result<()> {
+        let listed = self.state.lock().committed.clone();
+        let mut paths = unless_missing(self.disk.list(&self.path))?.unwrap_or_default();
+        paths.retain(|path| FileName::parse(name_of(path)).is_some_and(|name| !listed.has_file(name)));
+
+        paths.iter().try_for_each(|path| self.disk.remove_file(path))
     }
 
     fn keep_earlier_files(&self) -> io::Result<()> {

@@ -5,7 +5,7 @@
 
 use super::{Directory, name_of};
 use crate::file::{inspect, is_corrupt, read_from};
-use crate::manifest::{Chain, Entry, Fault};
+use crate::manifest::{Chain, Entry, Fault, SealedChain};
 use crate::segment::{SegmentId, SegmentReader};
 use dcache_base::disk::unless_missing;
 use dcache_protocol::{LEVEL, SlotRange};
@@ -73,7 +73,24 @@ impl Directory {
                 Err(error) => self.note_failure(slots, &entry, &error),
             }
         }
-        count
+        count + self.retry_tails()
+    }
+
+    fn retry_tails(&self) -> usize {
+        let mut due = self.entries_where(|entry| matches!(entry.fault, Some(Fault::UnreadableTail(_))));
+
+        for SealedChain { chain, .. } in self.manifest(|manifest| manifest.sealed.clone()) {
+            let is_needed = due.iter().any(|(_, entry)| entry.has_tail_in(chain.id));
+
+            if is_needed && self.read_chain(&chain, chain.synced, |_, _| Ok(())).is_err() {
+                due.retain(|(_, entry)| !entry.has_tail_in(chain.id));
+            }
+        }
+
+        for (slots, entry) in &due {
+            self.set_fault(*slots, entry, None);
+        }
+        due.len()
     }
 
     /// Checks the header and the footer of every listed file.

@@ -264,3 +264,41 @@ fn kept_directory_is_a_whole_store() {
     fs::rename(data.path().join(KEPT_DIR).join("first"), other.path().join(STORE_DIR)).expect("renamed");
     assert_eq!(contents(&open(other.path()), COUNT), ["1: a0 a1"]);
 }
+
+#[test]
+fn conversion_gives_up_only_the_unreadable_file() {
+    let data = tempfile::tempdir().expect("a directory");
+    let dir = open(data.path());
+    save(&dir, 1, "a");
+
+    fs::rename(&files(data.path())[0], dir.path().join("00001.part")).expect("renamed");
+    for name in FILE_NAMES {
+        fs::remove_file(dir.path().join(name)).expect("removed");
+    }
+    std::os::unix::fs::symlink("00002.part", dir.path().join("00002.part")).expect("linked");
+
+    let dir = open(data.path());
+    for _ in 0..3 {
+        assert!(dir.retry().is_err());
+        assert_eq!(files(data.path()).len(), 3, "a failed attempt leaves only its own link");
+    }
+
+    dir.give_up_unread().expect("converted");
+    assert_eq!(contents(&open(data.path()), COUNT)[0], "1: a0 a1");
+}
+
+#[test]
+fn store_with_corrupt_manifests_can_be_given_up() {
+    let data = tempfile::tempdir().expect("a directory");
+    save(&open_as(data.path(), None), 1, "a");
+    for name in FILE_NAMES {
+        fs::write(data.path().join(STORE_DIR).join(name), "corrupt").expect("written");
+    }
+
+    let dir = open_as(data.path(), None);
+    dir.give_up_unread().expect("given up");
+    save(&dir, 2, "b");
+
+    assert_eq!(contents(&open_as(data.path(), None), COUNT), ["2: b0 b1"]);
+    assert_eq!(LocalDisk.list(&data.path().join(KEPT_DIR).join("first")).expect("it exists").len(), 1);
+}
