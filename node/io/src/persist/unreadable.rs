@@ -120,7 +120,13 @@ impl Store {
             return false;
         }
 
-        let held: Vec<Savable> = self.core.replicator().savable().into_iter().filter(|held| held.items > 0).collect();
+        // A replica that is not in sync has no keys that the primary lacks.
+        let me = self.core.config().member();
+        let is_in_sync =
+            |held: &Savable| metadata.table.get(held.partition.index()).is_none_or(|c| c.in_sync.contains(&me));
+
+        let mut held = self.core.replicator().savable();
+        held.retain(|held| held.items > 0 && is_in_sync(held));
         let is_shared =
             |held: &Savable| metadata.table.get(held.partition.index()).is_some_and(|c| c.in_sync.len() > 1);
         // The other holders could be restarting too, so a node with keys takes that risk only if it is waited for.

@@ -34,8 +34,7 @@ impl Directory {
         let mut manifest = state.manifest.clone();
         let active_chain = state.active_chain;
         let drafts = state.drafts.clone();
-        let next_serial = state.next_serial;
-        let is_read = state.unread.is_none();
+        let next_serial = if state.unread.is_some() { u64::MAX } else { state.next_serial };
         drop(state);
 
         let is_growing = |path: &Path| {
@@ -56,15 +55,13 @@ impl Directory {
         if manifest.log.as_ref().is_some_and(|chain| Some(chain.id) == active_chain) {
             manifest.set_log(None);
         }
-        if is_read {
-            Copies::new(&dir).write(&*self.disk, &manifest)?;
-        }
+        Copies::new(&dir).write(&*self.disk, &manifest)?;
         self.disk.sync_dir(&dir)?;
         self.disk.sync_dir(parent_of(&self.path))?;
 
         let kept = &mut self.state.lock().kept;
         kept.is_checked = false;
-        kept.next_serial = Some(next_serial);
+        kept.next_serial = Some(next_serial).filter(|serial| *serial != u64::MAX);
         Ok(())
     }
 

@@ -9,12 +9,12 @@
 
 use super::garbage::Needed;
 use super::{Directory, State, name_of};
-use crate::file::inspect_head;
+use crate::file::{FileHead, inspect, inspect_head};
 use crate::manifest::copies::{Copies, FILE_NAMES};
-use crate::manifest::{Entry, FileName, StoredFile};
+use crate::manifest::{Entry, Fault, FileName, Manifest, StoredFile};
 use crate::migration::Unreadable;
 use crate::segment::SegmentId;
-use crate::{KEPT_DIR, STORE_DIR, migration};
+use crate::{ALL_SLOTS, KEPT_DIR, STORE_DIR, migration};
 use dcache_base::disk::{Disk, LocalDisk, unless_missing};
 use dcache_base::paths::parent_of;
 use dcache_protocol::{Incarnation, NodeId};
@@ -39,8 +39,14 @@ pub struct Owners {
 pub struct Summary {
     /// Whether anything is saved, even if it is unreadable.
     pub has_state: bool,
-    /// The value of [`crate::manifest::Manifest::checkpoint`].
+    /// The value of [`Manifest::checkpoint`].
     pub checkpoint: Option<u64>,
+}
+
+impl Owners {
+    fn contains(&self, id: NodeId) -> bool {
+        id == self.node || Some(id) == self.cluster
+    }
 }
 
 /// Describes the store in `data_dir`, without changing it.
@@ -87,7 +93,7 @@ impl Directory {
     }
 
     /// Gives up what has kept the directory from being read. An earlier release's store is converted without its
-    /// unreadable files. Files without a manifest move to [`KEPT_DIR`].
+    /// unreadable files. Files without a manifest are preserved, and count as earlier saves of their partitions.
     pub fn give_up_unread(&self) -> io::Result<()> {
         let is_earlier = migration::is_needed(&*self.disk, parent_of(&self.path))?;
         let read = self.read_again(&mut self.copies.lock(), Unreadable::GiveUp);
@@ -95,13 +101,35 @@ impl Directory {
             return read;
         }
 
-        if let Err(error) = self.keep() {
-            tracing::error!("cannot keep the files in {KEPT_DIR}/: {error}");
-        }
+        let manifest = self.salvage()?;
+        self.state.lock().manifest = manifest.clone();
+        self.keep()?;
 
         let mut copies = self.copies.lock();
-        unless_missing(self.disk.remove_dir_all(&self.path))?;
+        for path in FILE_NAMES.map(|name| self.path.join(name)) {
+            unless_missing(self.disk.remove_file(&path))?;
+        }
+        Copies::new(&self.path).write(&*self.disk, &manifest)?;
+
         self.read_again(&mut copies, Unreadable::Await)
+    }
+
+    /// Returns a manifest that lists the newest intact file of each partition, and vouches for none.
+    fn salvage(&self) -> io::Result<Manifest> {
+        let paths = unless_missing(self.disk.list(&self.path))?.unwrap_or_default();
+        let mut names = Vec::from_iter(paths.iter().filter_map(|path| FileName::parse(name_of(path))));
+        names.sort_unstable_by_key(|name| name.serial);
+
+        let mut manifest = Manifest::default();
+        for name in names {
+            let Ok(summary) = inspect(&*self.disk, &self.path.join(name.to_string())) else { continue };
+            let mut entry = Entry::of_file(name, summary);
+
+            entry.mark_incomplete();
+            entry.head = FileHead { chain: None, copy_of: None, salt: None, ..entry.head };
+            manifest.entries.insert(entry.head.partition.slots(entry.head.partitions), entry);
+        }
+        Ok(manifest)
     }
 
     /// Deletes all saved state.
@@ -169,6 +197,7 @@ impl Directory {
             self.handle_lost_manifest(&paths)?;
         }
 
+        self.keep_foreign_state()?;
         self.inspect_files();
         self.state.lock().has_garbage = true;
         Ok(())
@@ -207,6 +236,23 @@ impl Directory {
         self.commit()
     }
 
+    /// Preserves a store that another node or cluster has written, and marks its entries as damaged.
+    fn keep_foreign_state(&self) -> io::Result<()> {
+        let is_foreign = |entry: &Entry| !self.owners.contains(entry.head.cluster);
+        if !self.manifest(|manifest| manifest.entries.values().any(is_foreign)) {
+            return Ok(());
+        }
+
+        self.keep()?;
+        let why = format!("{} was written for another cluster or node", self.path.display());
+        tracing::error!("{why}, and is preserved in {KEPT_DIR}/; to restore a backup, copy its whole data directory");
+
+        for entry in self.state.lock().manifest.entries.values_in(ALL_SLOTS).filter(|entry| is_foreign(entry)) {
+            entry.fault = Some(Fault::Damaged(why.clone()));
+        }
+        Ok(())
+    }
+
     /// Deletes the links of a conversion that has failed.
     fn remove_unlisted_links(&self) -> io::Result<()> {
         let listed = self.state.lock().committed.clone();
@@ -242,9 +288,9 @@ impl Directory {
         }
 
         tracing::error!("{why}; the files are not loaded, and are preserved in {KEPT_DIR}/");
-        self.state.lock().unread = Some(why);
+        self.state.lock().manifest = self.salvage()?;
         self.keep()?;
-        self.state.lock().unread = None;
+        self.state.lock().manifest = Manifest::default();
 
         // The entries refer to files that are gone, so their keys are reported as lost.
         for name in names() {

@@ -95,7 +95,7 @@ impl Directory {
 
     /// Checks the header and the footer of every listed file.
     pub(super) fn inspect_files(&self) {
-        for (slots, entry) in self.entries_where(|entry| entry.file.is_some()) {
+        for (slots, entry) in self.entries_where(|entry| entry.file.is_some() && entry.fault.is_none()) {
             if let Err(error) = self.inspect_file(&entry) {
                 self.note_failure(slots, &entry, &error);
             }
@@ -113,10 +113,7 @@ impl Directory {
         let Some((path, file)) = self.path_of(entry).zip(entry.file) else { return Ok(()) };
         let summary = inspect(&*self.disk, &path)?;
 
-        let owner = summary.head.cluster;
-        let why = if owner != self.owners.node && Some(owner) != self.owners.cluster {
-            "it was written for another cluster or node"
-        } else if summary.head.level > LEVEL {
+        let why = if summary.head.level > LEVEL {
             "it was written by a newer release"
         } else if summary.stamp() != file.stamp {
             "it is from another moment than the manifest"
@@ -185,7 +182,10 @@ impl Directory {
         }
 
         if is_damaged || offset < chain.synced || end != u64::MAX {
-            return Err(io::Error::other(format!("it is damaged or incomplete at offset {offset}")));
+            return Err(io::Error::other(format!(
+                "a segment {:016x}-*.log is missing or damaged at offset {offset:#x}",
+                chain.id
+            )));
         }
         if is_torn {
             tracing::warn!(

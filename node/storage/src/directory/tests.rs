@@ -253,16 +253,31 @@ fn backup_unpacked_over_the_store_is_restored() {
     assert_eq!(contents(&open(data.path()), COUNT), ["1: a0 a1"]);
 }
 
+fn contents_of_kept(data_dir: &Path) -> Vec<String> {
+    let other = tempfile::tempdir().expect("a directory");
+    fs::rename(data_dir.join(KEPT_DIR).join("first"), other.path().join(STORE_DIR)).expect("renamed");
+
+    contents(&open(other.path()), COUNT)
+}
+
 #[test]
 fn kept_directory_is_a_whole_store() {
-    let [data, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let data = tempfile::tempdir().expect("a directory");
     let dir = open(data.path());
     save(&dir, 1, "a");
     dir.keep().expect("preserved");
     save(&dir, 1, "b");
 
-    fs::rename(data.path().join(KEPT_DIR).join("first"), other.path().join(STORE_DIR)).expect("renamed");
-    assert_eq!(contents(&open(other.path()), COUNT), ["1: a0 a1"]);
+    assert_eq!(contents_of_kept(data.path()), ["1: a0 a1"]);
+}
+
+#[test]
+fn store_of_another_cluster_is_preserved() {
+    let data = tempfile::tempdir().expect("a directory");
+    save(&open(data.path()), 1, "a");
+
+    assert_eq!(contents(&open_as(data.path(), Some(NodeId(8))), COUNT), ["1: damaged"]);
+    assert_eq!(contents_of_kept(data.path()), ["1: a0 a1"]);
 }
 
 #[test]
@@ -299,6 +314,6 @@ fn store_with_corrupt_manifests_can_be_given_up() {
     dir.give_up_unread().expect("given up");
     save(&dir, 2, "b");
 
-    assert_eq!(contents(&open_as(data.path(), None), COUNT), ["2: b0 b1"]);
-    assert_eq!(LocalDisk.list(&data.path().join(KEPT_DIR).join("first")).expect("it exists").len(), 1);
+    assert_eq!(contents(&open_as(data.path(), None), COUNT), ["1: a0 a1", "2: b0 b1"]);
+    assert_eq!(contents_of_kept(data.path()), ["1: a0 a1"]);
 }
