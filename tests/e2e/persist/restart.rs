@@ -10,6 +10,8 @@ mod write_log;
 use dcache_harness::history::{formed_of, wait_until_healthy};
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::*;
+use dcache_storage::directory::Owners;
+use dcache_storage::{Directory, OverlayDisk, STORE_DIR};
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -77,6 +79,18 @@ fn files(home: &Home, node: &str) -> Vec<std::path::PathBuf> {
     }
     found.retain(|path| path.iter().any(|part| part == node));
     found
+}
+
+/// Returns the partition files that `node` would load after a crash. Unlike [`files`], these exclude the drafts, and the
+/// files that have been replaced.
+fn listed_files(home: &Home, node: &str) -> Vec<std::path::PathBuf> {
+    let all = files(home, node);
+    let Some(data_dir) = all.first().and_then(|file| file.parent()?.parent()) else { return Vec::new() };
+    let Ok(disk) = OverlayDisk::new(data_dir, STORE_DIR) else { return Vec::new() };
+
+    let owners = Owners { node: Default::default(), cluster: None, earlier_process: None };
+    let dir = Directory::open(std::sync::Arc::new(disk), data_dir, owners);
+    dir.manifest(|manifest| manifest.entries.values().filter_map(|entry| dir.path_of(entry)).collect())
 }
 
 /// Counts the distinct keys with `prefix` and `value` in `file`. A key that changed while the file was being written
@@ -159,7 +173,7 @@ fn periodic_persistence_runs_while_serving_clients() {
     fill(&node.gateway, "a:", "last");
     let is_written = || {
         let all: Vec<u8> = files(&home, "n1").iter().flat_map(|file| std::fs::read(file).unwrap_or_default()).collect();
-        let count: usize = files(&home, "n1").iter().map(|file| keys_in(file, "a:", "last")).sum();
+        let count: usize = listed_files(&home, "n1").iter().map(|file| keys_in(file, "a:", "last")).sum();
         (count >= key_count()).then_some(all)
     };
     let all = wait_until("all keys are on disk", is_written);
@@ -182,7 +196,7 @@ fn partition_file_is_a_point_in_time_snapshot() {
     let mut node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["namespace", "set", "default", "--persist", "1s"]);
     let (mut round, mut now, mut before) = (0, vec![0; key_count()], BTreeMap::new());
-    let written_at = || files(&home, "n1").iter().filter_map(|file| file.metadata().ok()?.modified().ok()).max();
+    let written_at = || listed_files(&home, "n1").iter().filter_map(|file| file.metadata().ok()?.modified().ok()).max();
     for _ in 0..4 {
         let mut client = RespClient::connect(&node.gateway);
         let last = written_at();
@@ -447,7 +461,7 @@ fn cluster_crash_returns_to_the_last_save() {
     fill(&nodes[0].gateway, "s:", VALUE);
     fill(&nodes[0].gateway, "e:", VALUE);
     let written = || {
-        let all = ["n1", "n2", "n3"].map(|name| files(&home, name)).concat();
+        let all = ["n1", "n2", "n3"].map(|name| listed_files(&home, name)).concat();
         // Each key is written by its primary and by its replica.
         let saved = |prefix| all.iter().map(|file| keys_in(file, prefix, VALUE)).sum::<usize>();
         (saved("e:").min(saved("s:")) >= 2 * key_count()).then_some(())
@@ -482,7 +496,7 @@ fn invalidations_survive_a_cluster_crash() {
         assert_eq!(client.request(&["SET", &format!("page:{n}"), "tagged"]), "+OK\r\n");
     }
     let written = || {
-        let all = ["n1", "n2", "n3"].map(|name| files(&home, name)).concat();
+        let all = ["n1", "n2", "n3"].map(|name| listed_files(&home, name)).concat();
         let of = |file: &std::path::PathBuf| {
             std::fs::read(file).unwrap_or_default().windows(6).filter(|window| window == b"tagged").count()
         };

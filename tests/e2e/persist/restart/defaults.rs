@@ -111,10 +111,10 @@ fn saves_of_other_namespaces_keep_the_keys() {
     fill(&nodes[0].gateway, "{k}:", VALUE);
     restart_all(&home, &mut nodes);
 
-    let read = || std::fs::read(&files(&home, "n1")[0]).ok();
-    let before = read();
+    let read = || listed_files(&home, "n1").pop();
+    let before = Some(read().expect("the keys are saved"));
     nodes[0].ok(&home, &["namespace", "set", "other", "--prefix", "other:", "--persist", "1s"]);
-    wait_until("the file is rewritten", || (read() != before).then_some(()));
+    wait_until("the file is rewritten", || read().filter(|file| Some(file) != before.as_ref()));
 
     crash_all(&home, &mut nodes);
     assert_eq!(served(&nodes[0].gateway, "{k}:"), key_count());

@@ -245,9 +245,7 @@ impl Server<'_> {
         for value in ["first-marker", "second-marker"] {
             self.send(&format!("SET {key} {value}"));
             wait_until("the marker is saved", || {
-                // The earlier file is deleted once the manifest lists the new one.
-                let own: Vec<_> = files(self.home, "n1").into_iter().filter(is_own).collect();
-                matches!(&own[..], [file] if keys_in(file, &key, value) > 0).then_some(())
+                listed_files(self.home, "n1").into_iter().find(|file| is_own(file) && keys_in(file, &key, value) > 0)
             });
         }
     }

@@ -218,7 +218,7 @@ fn move_ends_after_its_target_has_saved() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home, 2, 0, "1s");
     fill(&nodes[0].gateway, "k:", VALUE);
-    let saved = |node| saved_keys(&home, node, "k:");
+    let saved = |node| listed_files(&home, node).iter().map(|file| keys_in(file, "k:", VALUE)).sum::<usize>();
     wait_until("all keys are on disk", || (saved("n1") + saved("n2") == key_count()).then_some(()));
 
     let obstacle = obstruct_commits(files(&home, "n1")[0].parent().unwrap());
