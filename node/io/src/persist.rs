@@ -130,6 +130,7 @@ impl Store {
     /// unencrypted are encrypted.
     pub fn open(core: Arc<Node>, data_dir: &Path, owners: Owners, keys: &[KeySource]) -> io::Result<Arc<Store>> {
         let store = Store::open_on(Arc::new(LocalDisk), core, data_dir, owners, keys)?;
+        store.dir.require_one_moment()?;
 
         // Saves would replace only some files, and none while persistence is off.
         if store.dir.key().is_some() {

@@ -87,6 +87,27 @@ impl Directory {
         self.state.lock().unread.clone()
     }
 
+    /// Fails if a standalone node's state lacks files, and has unlisted ones in their place.
+    pub fn require_one_moment(&self) -> io::Result<()> {
+        let has_damage = |manifest: &Manifest| manifest.entries.values().any(|entry| entry.damage().is_some());
+        if !self.manifest(|manifest| manifest.is_one_state() && has_damage(manifest)) {
+            return Ok(());
+        }
+
+        let listed = self.manifest(Needed::by);
+        let paths = self.disk.list(&self.path)?;
+        if paths.iter().filter_map(|path| FileName::parse(name_of(path))).all(|name| listed.has_file(name)) {
+            return Ok(());
+        }
+
+        Err(io::Error::other(format!(
+            "the files in {} are from another moment than their manifest, as in a copy that was taken during a save; \
+             restore a backup, or delete manifest.1 and manifest.2, start, and run dcache node discard-files to load \
+             each partition as it is",
+            self.path.display()
+        )))
+    }
+
     /// Tries again to read a manifest that could not be read.
     pub fn retry(&self) -> io::Result<()> {
         self.read_again(&mut self.copies.lock(), Unreadable::Await)

@@ -317,3 +317,26 @@ fn store_with_corrupt_manifests_can_be_given_up() {
     assert_eq!(contents(&open_as(data.path(), None), COUNT), ["1: a0 a1", "2: b0 b1"]);
     assert_eq!(contents_of_kept(data.path()), ["1: a0 a1"]);
 }
+
+#[test]
+fn copy_from_during_a_save_is_refused() {
+    let data = tempfile::tempdir().expect("a directory");
+    let dir = open_as(data.path(), None);
+    save(&dir, 1, "a");
+
+    let earlier = files(data.path()).remove(0);
+    let bytes = fs::read(&earlier).expect("readable");
+    save(&dir, 1, "b");
+    dir.update(|manifest, _| {
+        for entry in manifest.entries.values_in(ALL_SLOTS) {
+            entry.head.chain = Some(1);
+        }
+    });
+    dir.commit().expect("committed");
+
+    fs::remove_file(&files(data.path())[0]).expect("removed");
+    assert!(open_as(data.path(), None).require_one_moment().is_ok(), "a missing file alone waits for the operator");
+
+    fs::write(earlier, bytes).expect("written");
+    assert!(open_as(data.path(), None).require_one_moment().is_err());
+}
