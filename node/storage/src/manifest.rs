@@ -93,7 +93,7 @@ pub struct FileName {
 pub enum Fault {
     /// A file cannot be read at the moment, and is retried.
     Unreadable(String),
-    /// The same for one of the tails.
+    /// A tail cannot be read at the moment, and is retried.
     UnreadableTail(String),
     /// The keys do not fit in memory. That is not retried.
     Oversized(String),

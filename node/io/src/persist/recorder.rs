@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! worker:  update the manifest ─► queue the I/O ─► hold the reply ···············► send it
-//! recorder:                              commit the manifest, append to `marks.log` ──────────────┘
+//! recorder:                       commit the manifest, append to `marks.log` ──────────┘
 //! ```
 //!
 //! Workers never wait for the disk, and take no lock that is held during I/O. A disk that hangs therefore delays only

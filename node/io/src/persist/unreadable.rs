@@ -134,8 +134,8 @@ impl Store {
         held.is_empty() || (held.iter().all(is_shared) && is_awaited())
     }
 
-    /// Deletes the files that cannot be read, which are all files if the store is locked. Returns the number of
-    /// partitions that are given up.
+    /// Gives up what cannot be read, which is everything if the key or the invalidation log is unavailable. Returns the
+    /// number of partitions that were waiting.
     pub fn discard_unreadable(&self) -> io::Result<usize> {
         let partitions = self.unreadable_partitions(self.core.view().metadata.partitions);
 

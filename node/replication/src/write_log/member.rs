@@ -1,7 +1,7 @@
 //! The write log of a cluster member, in which each partition has its own *stream* of records.
 //!
 //! ```text
-//!  Stopped ─ a save notes its offset ─ ─► Started ─ its file is durable ─► Based
+//!  Stopped ─ a save notes its offset ───► Started ─ its file is durable ─► Based
 //!     ▲                                                                      │
 //!     └──────────── the store is cleared, or the partition is dropped ───────┘
 //! ```

@@ -5,7 +5,8 @@
 //! | no manifest and no files | an empty store |
 //! | files of an earlier release | They are converted. They are newer than any manifest, whose files are preserved |
 //! | a manifest that cannot be read, or files without one | Nothing is loaded or changed until an operator acts |
-//! | the same on a cluster member without a write log | The files are preserved, and count as damaged |
+//! | files without a manifest, on a cluster member without a write log | The files are preserved, and count as damaged |
+//! | the store of another node or cluster | It is preserved, and counts as damaged |
 
 use super::garbage::Needed;
 use super::{Directory, State, name_of};
