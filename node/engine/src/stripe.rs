@@ -554,7 +554,7 @@ impl Stripe {
             NamespaceCounters {
                 bytes: space.run_bytes,
                 stored_bytes,
-                protected_bytes: space.protection.bytes,
+                protected_bytes: space.protected_bytes(),
                 ..space.stats
             }
         };

@@ -49,8 +49,10 @@ pub struct KeptKeys {
 pub(super) struct Protection {
     /// The sum of the namespace's [`KeptHeap`] records.
     heap_bytes: u64,
+    /// The size of the segments in the [`PROTECTED`] queue, including their dead and unused space.
+    segment_bytes: u64,
     /// The protected bytes that the budget knows of.
-    pub bytes: u64,
+    bytes: u64,
 }
 
 /// The heap memory of one large collection that does not count when eviction is balanced between stripes.
@@ -110,6 +112,18 @@ impl Default for KeptKeys {
 impl fmt::Debug for KeptKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("KeptKeys").finish_non_exhaustive()
+    }
+}
+
+impl Space {
+    /// Returns the memory of the protected entries. Beside evictable ones, it leaves out the free space in their segments.
+    pub(super) fn protected_bytes(&self) -> u64 {
+        let own = &self.queues[usize::from(PROTECTED)].stats;
+
+        match own.items == self.stats.items {
+            true => self.protection.bytes,
+            false => self.protection.bytes.min(own.bytes + self.protection.heap_bytes),
+        }
     }
 }
 
@@ -238,6 +252,22 @@ impl Stripe {
         }
     }
 
+    /// Records that a segment has joined its queue.
+    pub(super) fn count_segment_in(&mut self, segment: &Segment) {
+        self.budget.change_oversize(segment.namespace, self.number, 0, segment.oversize(self.segment_bytes_max));
+        if segment.queue == PROTECTED {
+            self.space(segment.namespace).protection.segment_bytes += segment.run.len() as u64;
+        }
+    }
+
+    /// Records that a segment has left its queue.
+    pub(super) fn count_segment_out(&mut self, segment: &Segment) {
+        self.budget.change_oversize(segment.namespace, self.number, segment.oversize(self.segment_bytes_max), 0);
+        if segment.queue == PROTECTED {
+            self.space(segment.namespace).protection.segment_bytes -= segment.run.len() as u64;
+        }
+    }
+
     /// Reports the namespace's protected memory to the budget, so that eviction is balanced by the rest.
     #[inline]
     pub(super) fn report_protected(&mut self, namespace: NamespaceId) {
@@ -254,8 +284,8 @@ impl Stripe {
         let bytes = match () {
             () if !is_on || (own.items == 0 && protection.heap_bytes == 0) => 0,
             () if own.items == stats.items => *run_bytes,
-            // Whole pages keep most writes away from the shared counters. Zero would mean that nothing is protected.
-            () => ((own.bytes + protection.heap_bytes) / PAGE as u64 * PAGE as u64).max(1),
+            // Whole pages keep most writes away from the shared counters.
+            () => protection.segment_bytes + protection.heap_bytes.next_multiple_of(PAGE as u64),
         };
         if std::mem::replace(&mut protection.bytes, bytes) != bytes {
             self.budget.set_protected(namespace, self.number, bytes);

@@ -446,18 +446,16 @@ impl Stripe {
 
     /// Moves a walked segment with a single surviving entry to the tail of `queue`, without copying.
     fn move_whole(&mut self, number: u32, queue: u8) {
-        let now = self.now;
-        let segment_bytes_max = self.segment_bytes_max;
-        let segment = self.segment_mut(number);
-        segment.begun = now;
+        let mut segment = self.segments[number as usize].take().expect("a walked segment exists");
         let namespace = segment.namespace;
         let old = usize::from(segment.queue);
         let live = u64::from(segment.live);
 
-        let oversize_before = segment.oversize(segment_bytes_max);
+        self.count_segment_out(&segment);
+        segment.begun = self.now;
         segment.queue = queue;
-        let oversize = segment.oversize(segment_bytes_max);
-        self.budget.change_oversize(namespace, self.number, oversize_before, oversize);
+        self.count_segment_in(&segment);
+        self.segments[number as usize] = Some(segment);
 
         let space = self.space(namespace);
         space.walk = None;

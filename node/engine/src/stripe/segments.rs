@@ -89,6 +89,12 @@ impl Stripe {
         bytes > segment_bytes || bytes.pow(2) > self.budget.arena().run_bytes_min() * segment_bytes
     }
 
+    /// Returns the size of the run that [`Stripe::prepare`] takes for `bytes` if the open segments are full.
+    pub fn run_bytes_for(&mut self, namespace: NamespaceId, bytes: usize) -> u64 {
+        let length = if self.gets_own_segment(namespace, bytes) { bytes } else { self.segment_bytes(namespace) };
+        u64::from(self.pages_for(length)) * PAGE as u64
+    }
+
     /// Reserves space to append `bytes` to any of the namespace's queues. Returns `None` if a limit would be exceeded.
     pub fn prepare(&mut self, namespace: NamespaceId, bytes: usize) -> Option<Prepared> {
         if self.gets_own_segment(namespace, bytes) {
@@ -261,7 +267,7 @@ impl Stripe {
             self.give(namespace, segment.run);
             return None;
         }
-        self.budget.change_oversize(namespace, self.number, 0, segment.oversize(self.segment_bytes_max));
+        self.count_segment_in(&segment);
 
         if let Some(number) = self.free_segments.pop() {
             self.segments[number as usize] = Some(segment);
@@ -352,7 +358,7 @@ impl Stripe {
 
     /// Returns the pages of a segment that has been removed from the stripe.
     pub(super) fn release_segment(&mut self, segment: Segment) {
-        self.budget.change_oversize(segment.namespace, self.number, segment.oversize(self.segment_bytes_max), 0);
+        self.count_segment_out(&segment);
         self.give(segment.namespace, segment.run);
     }
 }

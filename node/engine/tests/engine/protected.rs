@@ -1,6 +1,7 @@
 //! Namespaces that evict only entries with an expiry.
 
 use dcache_engine::*;
+use dcache_test_size::sized;
 
 const NAMESPACE: NamespaceId = NamespaceId(0);
 const LATER: Option<u64> = Some(1 << 40);
@@ -212,5 +213,45 @@ fn write_that_cannot_fit_evicts_nothing() {
 
         assert!(engine.reserve_and_lock(0, NAMESPACE, 5 << 20, 0).is_err());
         assert_eq!(held(&engine, 0..4000), 4000);
+    }
+}
+
+/// Writes keys of mixed sizes, most without an expiry, until many have been refused.
+fn fill_up(engine: &Engine, seed: u32) {
+    let evictions = || engine.stats().first().map_or(0, |stats| stats.evictions);
+    let mut refused = 0;
+
+    for key in 0u32.. {
+        let random = (key ^ (seed << 20)).wrapping_mul(0x9e37_79b9).rotate_left(13).wrapping_mul(0x85eb_ca6b) >> 8;
+        let value = vec![7; [30, 300, 3000, 9000][random as usize % 4] + random as usize % 997];
+        let expiry = LATER.filter(|_| random % 7 < 2);
+
+        let before = evictions();
+        if let Ok(mut guard) = engine.reserve_and_lock(key as u16 % 16, NAMESPACE, charge(4, value.len() as u64), 0) {
+            guard.set(0, &key.to_be_bytes(), ValueRef::String(&value), expiry, NAMESPACE, 0).unwrap();
+            continue;
+        }
+        assert_eq!(evictions(), before, "seed {seed}: key {key} of {} bytes", value.len());
+
+        refused += 1;
+        if refused == 200 {
+            return;
+        }
+    }
+}
+
+#[test]
+fn write_near_the_limit_evicts_only_if_it_fits() {
+    for memory_max_bytes in [Some(128 << 10), Some(3 << 20), None] {
+        for seed in 0..sized(20, 100) {
+            let engine = engine(Policy::Fifo, true);
+            let config = NamespaceConfig { policy: Policy::Fifo, scope: Scope::Expiring, ..NamespaceConfig::default() };
+            engine.configure(&[Some(NamespaceConfig { memory_max_bytes, ..config })]);
+
+            fill_up(&engine, seed);
+
+            let limit = memory_max_bytes.unwrap_or(engine.limit_bytes());
+            assert!(engine.stats()[0].stored_bytes > limit / 2, "seed {seed}");
+        }
     }
 }
