@@ -419,7 +419,8 @@ impl Budget {
 
     /// Returns `false` if protected entries leave no room for a write of `bytes`. Eviction is then of no use, unless
     /// compaction shrinks them first.
-    fn is_eviction_useful(&self, writer: NamespaceId, bytes: u64) -> bool {
+    #[inline]
+    pub fn is_eviction_useful(&self, writer: NamespaceId, bytes: u64) -> bool {
         // The protected bytes leave out spare segments, and the heap pages that are charged ahead.
         let wanted = bytes.saturating_add(bytes.min(self.stripes as u64 * 8 * PAGE as u64));
         let exceeds = |protected: u64, max: u64| protected > 0 && protected.saturating_add(wanted) > max;

@@ -189,9 +189,10 @@ impl<'a> Context<'a> {
         namespace: NamespaceId,
         reserve: usize,
     ) -> Result<Guard<'a>, WireError> {
-        let bytes = match reserve {
-            ..LARGE_EDIT_BYTES => reserve,
-            _ => self.lock(key).bytes_for_edit(self.database, key, kind, reserve),
+        // An edit of a large collection reserves more later. If that may fail, this reservation must not evict.
+        let bytes = match reserve < LARGE_EDIT_BYTES && self.keyspace.engine.can_evict_for_edit(namespace, reserve) {
+            true => reserve,
+            false => self.lock(key).bytes_for_edit(self.database, key, kind, reserve),
         };
         self.reserve_and_lock(key, namespace, bytes + BLOCK_HEADROOM)
     }

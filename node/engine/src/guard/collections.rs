@@ -8,7 +8,7 @@ use crate::pages::Need;
 use crate::stripe::{Found, value_of};
 use crate::tags::Tags;
 use crate::value::{Edit, EditedCollection, JournalNote, Kind, Large, Value, ValueRef};
-use crate::{Class, NamespaceId, OutOfMemory, Refused};
+use crate::{Class, Engine, NamespaceId, OutOfMemory, Refused};
 
 /// Heap bytes that an edit of a large collection may need beyond the added data: one leaf split, one bucket split and
 /// one directory chunk.
@@ -31,6 +31,14 @@ pub enum Unedited {
 /// Returns the heap bytes that adding `reserve` bytes to a large collection may take. Additions also split buckets.
 fn heap_needed(reserve: usize) -> u64 {
     2 * reserve as u64 + HEAP_SLACK
+}
+
+impl Engine {
+    /// Returns whether protected entries leave room for any edit that adds `reserve` bytes. Takes no lock.
+    #[inline]
+    pub fn can_evict_for_edit(&self, namespace: NamespaceId, reserve: usize) -> bool {
+        self.budget.is_eviction_useful(namespace, heap_needed(reserve))
+    }
 }
 
 impl Guard<'_> {

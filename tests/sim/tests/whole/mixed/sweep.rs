@@ -221,7 +221,7 @@ fn regression_seeds_pass() {
         (2049467, "a committed flush is unconfirmed, because its partition has moved away before the reply"),
         (2061836, "a subscriber is disconnected, because it has not read for a minute"),
         (2063159, "a pop takes from its second key, although an older waiter leaves it an element of the first"),
-        (2069387, "a small write evicts a key, because the free space of protected segments counts as room"),
+        (2069387, "a small edit of a large hash evicts a key in advance, and then does not fit"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
