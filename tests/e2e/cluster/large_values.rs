@@ -1,4 +1,4 @@
-//! A value of a third of a node's memory replaces another by `RENAME`, without evicting keys.
+//! A value of a third of a node's memory moves by `RENAME`, without evicting keys.
 
 use dcache_harness::admin::Admin;
 use dcache_harness::history::formed_of;
@@ -51,4 +51,27 @@ fn rebuilt_hash_replaces_the_old_one() {
     nodes[2].ok(&home, &["cluster", "failover", "n1", "--yes"]);
     assert_eq!(client.request(&["HLEN", &target]), format!(":{FIELDS}\r\n"));
     assert!(client.request(&["HGET", &target, "7"]).contains(&"c".repeat(FIELD_BYTES)));
+}
+
+#[test]
+fn node_with_source_and_target_evicts_nothing() {
+    let home = Home::new();
+    let start = |number| Node::start(&home, &format!("n{number}"), &["--memory", "64MiB"]);
+    let nodes = formed_of(&home, (1..=2).map(start).collect(), "replicas: 1\npartitions: 64\n");
+    Admin::of(&nodes).wait_healthy();
+
+    let status = status(&home, &nodes[0]);
+    let source = key_of(&status, "n1", "new");
+    let value = "v".repeat(10_000);
+
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    for field in 0..2600 {
+        assert_eq!(client.request(&["HSET", &source, &field.to_string(), &value]), ":1\r\n");
+    }
+    for key in 0..500 {
+        assert_eq!(client.request(&["SET", &format!("cached:{key}"), &value]), "+OK\r\n");
+    }
+
+    assert_eq!(client.request(&["RENAME", &source, &key_of(&status, "n2", "old")]), "+OK\r\n");
+    assert_eq!(client.request(&["DBSIZE"]), ":501\r\n");
 }

@@ -133,7 +133,10 @@ impl Monitor {
             });
 
             self.release_deleted(core);
-            let resident @ (taken, _) = (self.resident_bytes)(core);
+            let resident @ (taken, _) = match is_value_moving(core) {
+                true => self.resident_after_trim(core, buffers),
+                false => (self.resident_bytes)(core),
+            };
             let (engine, limit) = core.memory();
             let mut deduction = self.deduction.lock();
             deduction.excess.observe(taken, engine, limit);
@@ -163,7 +166,7 @@ impl Monitor {
         let (engine, limit) = core.memory();
         if engine + BURST_BYTES_MAX + self.deduction.lock().bytes > limit {
             self.release_deleted(core);
-            let resident = match are_clients_greedy(core, buffers) {
+            let resident = match are_clients_greedy(core, buffers) || is_value_moving(core) {
                 true => self.resident_after_trim(core, buffers),
                 false => (self.resident_bytes)(core),
             };
@@ -239,13 +242,14 @@ impl Monitor {
         os::trim_heap();
     }
 
-    /// Returns the resident memory. Close to the documented bound, first releases the heap that clients have freed: each
-    /// thread has its own, so a script or transaction on another thread cannot reuse it.
+    /// Returns the resident memory. Close to the documented bound, or while a value moves, first releases the free
+    /// heap: each thread has its own, so a script, a transaction or the moved value on another thread cannot reuse it.
     fn resident_after_trim(&self, core: &Node, buffers: &Buffers) -> (u64, u64) {
         let (engine, limit) = core.memory();
         let resident = (self.resident_bytes)(core);
         let has_free_heap = resident.0 > engine + buffers.held() + ALLOWED_BYTES;
-        if !has_free_heap || spare_bytes(resident, limit) > 2 * HEADROOM_BYTES {
+        let is_needed = spare_bytes(resident, limit) <= 2 * HEADROOM_BYTES || is_value_moving(core);
+        if !has_free_heap || !is_needed {
             return resident;
         }
 
@@ -296,6 +300,12 @@ fn counted_bytes(core: &Node) -> (u64, u64) {
     let overhead = taken.saturating_sub(core.memory().0);
     let exempt = if is_exempt { overhead } else { overhead.min(core.allowance_bytes()) };
     (taken - exempt, code)
+}
+
+/// Returns whether a large value may be moving away from its key. If this node also stores the target, the engine does
+/// not shrink, although the source's blocks are freed.
+fn is_value_moving(core: &Node) -> bool {
+    core.allowance_bytes() > 0
 }
 
 /// Returns whether clients hold more than the buffers of an ordinary load, which justifies slower ways to free memory.
