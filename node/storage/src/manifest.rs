@@ -123,6 +123,9 @@ pub struct Chain {
     pub writer: Incarnation,
     /// Whether that process is a cluster member.
     pub is_of_member: bool,
+    /// Whether a sync has failed and ended it. The bytes after `synced` may then be unreadable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed_sync: bool,
 }
 
 /// A chain of an earlier process, whose end is known.

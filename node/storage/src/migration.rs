@@ -461,6 +461,7 @@ impl LogFile {
             epoch: self.epoch,
             writer: self.member.unwrap_or_default(),
             is_of_member: self.member.is_some(),
+            has_failed_sync: false,
         }
     }
 }

@@ -232,8 +232,9 @@ impl Store {
         let mut tail = self.log.tail.lock();
         let Some(chain) = tail.chain.as_mut().filter(|chain| chain.synced < chain.written) else { return Ok(()) };
         let id = chain.id;
+        let synced = chain.synced;
         let written = chain.written;
-        let is_release_due = chain.synced / CACHED_BYTES_MAX != written / CACHED_BYTES_MAX;
+        let is_release_due = synced / CACHED_BYTES_MAX != written / CACHED_BYTES_MAX;
         let files = std::mem::take(&mut chain.unsynced);
         let has_new_segment = std::mem::take(&mut chain.has_new_segment);
         drop(tail);
@@ -244,6 +245,9 @@ impl Store {
         let mut result = files.iter().try_for_each(sync);
         if has_new_segment {
             result = result.and_then(|()| self.dir.sync());
+        }
+        if result.is_err() {
+            self.record_failed_sync(id, synced);
         }
 
         let mut tail = self.log.tail.lock();
@@ -264,6 +268,19 @@ impl Store {
             }
         }
         result
+    }
+
+    /// Records that the chain `id` is durable only up to `synced`, so that a restart can do without the rest.
+    fn record_failed_sync(&self, id: u64, synced: u64) {
+        self.dir.update(|manifest, _| {
+            if let Some(chain) = manifest.log.as_mut().filter(|chain| chain.id == id) {
+                chain.synced = chain.synced.max(synced);
+                chain.has_failed_sync = true;
+            }
+        });
+
+        // The `disk` thread repeats a failed commit, and reports it.
+        let _ = self.dir.commit();
     }
 
     fn report_log_failure(&self, error: &io::Error) {
@@ -339,6 +356,7 @@ impl Store {
             epoch,
             writer: self.core.config().incarnation,
             is_of_member: false,
+            has_failed_sync: false,
         }
     }
 
@@ -433,4 +451,41 @@ fn commit_delay(clients: u64, sync_time: Duration) -> Duration {
 
     let wanted = COMMIT_DELAY_PER_CLIENT.saturating_mul(u32::try_from(clients).unwrap_or(u32::MAX));
     wanted.min(sync_time).min(COMMIT_DELAY_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::persist::fixture::{execute, serve, start_on};
+    use dcache_fixture::disk::FlakyDisk;
+    use dcache_protocol::{Consistency, Persist};
+
+    #[test]
+    fn unreadable_end_is_skipped_only_after_a_failed_sync() {
+        for has_failed in [true, false] {
+            let dir = tempfile::tempdir().expect("a temporary directory");
+            let disk = Arc::new(FlakyDisk::default());
+            let start = |count| start_on(Some(disk.clone()), dir.path(), count, Persist::Log, Consistency::Eventual);
+
+            let (store, metadata) = start(1);
+            serve(&store, &metadata, "PING\r\n");
+            execute(&store, "SET synced 1\r\n");
+            store.append_to_log();
+            store.sync_log();
+
+            execute(&store, "SET unsynced 1\r\n");
+            store.append_to_log();
+            if has_failed {
+                disk.fails_next_sync.store(true, Relaxed);
+                store.sync_log();
+            }
+
+            disk.fails_unsynced_reads.store(true, Relaxed);
+            let (store, metadata) = start(2);
+            let reply = serve(&store, &metadata, "EXISTS synced\r\n");
+
+            assert_eq!(reply == ":1\r\n", has_failed, "{reply}");
+            assert_eq!(store.unreadable().is_none(), has_failed);
+        }
+    }
 }

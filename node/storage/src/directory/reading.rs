@@ -7,7 +7,7 @@ use super::{Directory, name_of};
 use crate::file::{inspect, is_corrupt, read_from};
 use crate::manifest::{Chain, Entry, Fault, SealedChain};
 use crate::segment::{SegmentId, SegmentReader};
-use dcache_base::disk::unless_missing;
+use dcache_base::disk::{is_device_error, unless_missing};
 use dcache_protocol::{LEVEL, SlotRange};
 use dcache_replication::effect::filter_chunk;
 use std::io;
@@ -143,6 +143,29 @@ impl Directory {
     /// Calls `visit` with the offset and the records of each batch of `chain` before `end`. An `end` of `u64::MAX` reads
     /// up to a torn tail. Fails if the chain is damaged.
     pub fn read_chain(
+        &self,
+        chain: &Chain,
+        end: u64,
+        mut visit: impl FnMut(u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut reached = chain.start;
+        let read = self.read_batches(chain, end, |start, batch| {
+            reached = start + batch.len() as u64;
+            visit(start, batch)
+        });
+
+        // The kernel may refuse to read the pages that it has failed to write.
+        let may_end = chain.has_failed_sync && end == u64::MAX && reached >= chain.synced;
+        match read {
+            Err(error) if may_end && is_device_error(&error) => {
+                tracing::warn!("the write log is cut off at offset {reached}, after which its last sync has failed");
+                Ok(())
+            }
+            read => read,
+        }
+    }
+
+    fn read_batches(
         &self,
         chain: &Chain,
         end: u64,
