@@ -385,3 +385,24 @@ fn queue_keys_survive_an_upgrade_and_a_restore() {
         assert_eq!(resp::RespClient::connect(&node.gateway).request(&exists), ":60\r\n", "{}", node.name);
     }
 }
+
+#[test]
+fn member_with_the_only_copy_refuses_a_downgrade() {
+    let home = Home::new();
+    let mut nodes: Vec<Node> = (1..=3).map(|n| PREVIOUS.start(&home, &format!("n{n}"), &[])).collect();
+
+    let peers: Vec<&str> = nodes.iter().map(|node| node.peers.as_str()).collect();
+    let spec = "name: trio\npartitions: 64\nreplicas: 0\nnamespaces: [{name: default, persist: stop}]";
+    let file = home.file("cluster.yaml", format!("{spec}\nnodes: [{}]\n", peers.join(", ")));
+    let args = ["cluster", "init", "--yes", "--endpoint", &nodes[0].control, "-f"];
+    let init = run(PREVIOUS.dcache(&home).args(args).arg(file));
+    assert_eq!(init.code, 0, "{init:?}");
+
+    stop(&mut nodes[2]);
+    nodes[2] = nodes[2].again(&home, &new_build(&home));
+    nodes[2].wait_until_ready();
+    stop(&mut nodes[2]);
+
+    let (code, error) = unsupported::failed_start(&home, &PREVIOUS.binary(), "n3", &[]);
+    assert!(code != 0 && error.contains(&format!("protocol level {LEVEL}")), "{error}");
+}

@@ -6,11 +6,12 @@
 use crate::cluster::{Cluster, ShutdownReason, internal};
 use crate::config::data_dir::{Identity, IdentityFile};
 use dcache_cluster::control::ControlInput;
-use dcache_cluster::metadata::{ChangeRefused, Command};
+use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_node_io::sys::process;
 use dcache_node_io::sys::tasks;
 use dcache_protocol::Epoch;
 use dcache_protocol::control::{ApiError, Job};
+use dcache_protocol::level::SAFE_DEFAULTS;
 use parking_lot::{Mutex, MutexGuard};
 use std::io;
 use std::sync::Arc;
@@ -77,7 +78,11 @@ impl Cluster {
     }
 
     /// Records the cluster's protocol level, so that an older build refuses to start with this data directory.
-    pub(super) fn note_level(&self, level: u16) {
+    pub(super) fn note_level(&self, metadata: &Metadata) {
+        // An older build cannot read the store, and without replicas no other node has its keys.
+        let has_only_copy = metadata.persists() && metadata.replica_count() == 0;
+        let level = if has_only_copy { metadata.level.max(SAFE_DEFAULTS) } else { metadata.level };
+
         let mut identity = self.identity.lock();
         if identity.state.level < level {
             identity.state.level = level;
