@@ -34,13 +34,14 @@ impl Directory {
         let mut manifest = state.manifest.clone();
         let active_chain = state.active_chain;
         let drafts = state.drafts.clone();
-        let next_serial = if state.unread.is_some() { u64::MAX } else { state.next_serial };
+        // No file is written while the directory is unread.
+        let next_serial = state.unread.is_none().then_some(state.next_serial);
         drop(state);
 
+        let is_new = |serial| drafts.contains(&serial) || next_serial.is_some_and(|next| serial >= next);
         let is_growing = |path: &Path| {
             SegmentId::parse(name_of(path)).is_some_and(|segment| Some(segment.chain) == active_chain)
-                || FileName::parse(name_of(path))
-                    .is_some_and(|it| drafts.contains(&it.serial) || it.serial >= next_serial)
+                || FileName::parse(name_of(path)).is_some_and(|name| is_new(name.serial))
         };
         // The manifest's files are overwritten in place, so they cannot be shared.
         let has_keys =
@@ -61,7 +62,7 @@ impl Directory {
 
         let kept = &mut self.state.lock().kept;
         kept.is_checked = false;
-        kept.next_serial = Some(next_serial).filter(|serial| *serial != u64::MAX);
+        kept.next_serial = next_serial;
         Ok(())
     }
 

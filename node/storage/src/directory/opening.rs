@@ -90,10 +90,11 @@ impl Directory {
 
     /// Fails if a standalone node's state lacks files, and has unlisted ones in their place.
     pub fn require_one_moment(&self) -> io::Result<()> {
-        let has_damage = |manifest: &Manifest| manifest.entries.values().any(|entry| entry.damage().is_some());
-        if !self.manifest(|manifest| manifest.is_one_state() && has_damage(manifest)) {
-            return Ok(());
-        }
+        let damage = self.manifest(|manifest| {
+            let damage = manifest.entries.values().find_map(Entry::damage);
+            damage.filter(|_| manifest.is_one_state()).map(str::to_owned)
+        });
+        let Some(damage) = damage else { return Ok(()) };
 
         let listed = self.manifest(Needed::by);
         let paths = self.disk.list(&self.path)?;
@@ -102,10 +103,9 @@ impl Directory {
         }
 
         Err(io::Error::other(format!(
-            "the files in {} are from another moment than their manifest, as in a copy that was taken during a save; \
-             restore a backup, or delete manifest.1 and manifest.2, start, and run dcache node discard-files to load \
-             each partition as it is",
-            self.path.display()
+            "{damage}, and other files are from another moment than the manifest, as after an interrupted save or in a \
+             copy taken during one; restore a backup, or delete manifest.1 and manifest.2, start, and run dcache node \
+             discard-files to load each partition as it is"
         )))
     }
 

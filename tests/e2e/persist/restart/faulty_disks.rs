@@ -74,12 +74,13 @@ fn hung_disk_delays_only_the_flush() {
     fill(&nodes[0].gateway, "e:", VALUE);
     // Once every partition has a file, only a flush changes the manifest again.
     wait_until("the files are written", || {
-        (nodes.iter().map(|node| files(&home, &node.name).len()).sum::<usize>() == 128).then_some(())
+        (nodes.iter().map(|node| listed_files(&home, &node.name).len()).sum::<usize>() == 128).then_some(())
     });
     // Opening a FIFO for writing blocks until it has a reader.
     let fifo = files(&home, "n1")[0].with_file_name("manifest.1");
-    std::fs::remove_file(&fifo).unwrap();
-    assert!(home.program("mkfifo").arg(&fifo).status().unwrap().success());
+    let aside = home.path().join("fifo");
+    assert!(home.program("mkfifo").arg(&aside).status().unwrap().success());
+    std::fs::rename(&aside, &fifo).unwrap();
 
     let (mut flusher, mut client) = (RespClient::connect(&nodes[0].gateway), RespClient::connect(&nodes[0].gateway));
     flusher.be_patient_for(std::time::Duration::from_secs(60));
@@ -89,7 +90,6 @@ fn hung_disk_delays_only_the_flush() {
     assert_eq!([count(&nodes[0].gateway, "e:"), count(&nodes[0].gateway, "s:")], [Some(0), Some(key_count())]);
     nodes[0].ok(&home, &["cluster", "status", "--check"]);
 
-    let aside = home.path().join("fifo");
     std::fs::rename(&fifo, &aside).unwrap();
     std::fs::read(&aside).unwrap();
     assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
