@@ -34,6 +34,7 @@ pub mod users;
 
 pub use command::Command;
 pub use declared::{ChangeSet, Owners};
+pub use disk_recovery::Persistence;
 pub use error::ChangeRefused;
 pub use invalidation_clock::InvalidationClock;
 pub use log_history::{LogHistory, LoggedKeys};

@@ -77,6 +77,8 @@ pub enum Rule {
     ReplayedSegmentsAreSynced,
     /// The files of a save replace the previous ones all at once.
     SavesAreAtomic,
+    /// A change of persistence is pending until the disk follows it.
+    ChangesAwaitTheDisk,
     /// A replica acknowledges a logged entry only once it is on its disk.
     AcksAwaitTheLog,
     /// A learner joins the in-sync set only once its data is on its disk.

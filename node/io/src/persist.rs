@@ -30,6 +30,7 @@ mod shutdown;
 pub mod snapshot;
 mod standalone;
 mod stopped;
+mod transition;
 mod unreadable;
 mod write_log;
 
@@ -59,6 +60,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
+use transition::Transition;
 use unreadable::Unlocked;
 use write_log::LogWriter;
 
@@ -86,6 +88,7 @@ pub struct Store {
     recorder: Recorder,
     log: LogWriter,
     sealing: Sealing,
+    transition: Mutex<Transition>,
     /// The reason why the data key, or a file that all partitions need, could not be read at startup. No partitions are
     /// then loaded or written.
     locked: Option<String>,
@@ -164,6 +167,7 @@ impl Store {
             counts: DiskCounts { errors: AtomicU64::new(damaged as u64), ..DiskCounts::default() },
             key_sum: key.as_ref().map_or(0, |key| crc32fast::hash(key.name().as_bytes())),
             sealing: dir.manifest(Sealing::new),
+            transition: Mutex::default(),
             dir: dir.with_key(key),
             log: LogWriter::default(),
             recorder: Recorder::default(),
@@ -243,8 +247,13 @@ impl Store {
             self.core.replication().disk_writes.set_optional(self.has_nothing_to_reload(metadata));
         }
 
+        let is_registered = self.is_registered(metadata);
+        if is_registered {
+            self.begin_transition(metadata);
+        }
+
         let mut command = None;
-        if self.is_registered(metadata) && self.follow_metadata(metadata).is_ok() && self.seal_log(metadata) {
+        if is_registered && self.follow_metadata(metadata).is_ok() && self.seal_log(metadata) {
             self.drop_if_turned_off(metadata);
             self.return_due(metadata);
             self.read_due(metadata);
@@ -351,7 +360,7 @@ impl Store {
             locked: self.unreadable(),
             log_bytes: self.write_log().is_on().then(|| self.log_bytes()),
             log_synced_ms: self.since_log_sync().map(|age| age.as_millis() as u64),
-            log_pending: self.write_log().is_on() && !self.is_log_complete(),
+            pending: self.is_change_pending(),
             log_failure: self.write_log().failure(),
         }
     }

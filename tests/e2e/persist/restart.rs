@@ -1,6 +1,7 @@
 //! Persistence: which keys are restored after one node or all nodes are stopped or killed, and which must not come
 //! back.
 
+mod changes;
 mod defaults;
 mod every_write;
 mod faulty_disks;

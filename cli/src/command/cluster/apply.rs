@@ -7,7 +7,7 @@ mod documents;
 mod kinds;
 
 use super::layout::require_level;
-use super::namespace::change::await_write_logs;
+use super::namespace::change::await_persistence;
 use crate::args::apply::Apply;
 use dcache_app::confirm::Danger;
 use dcache_app::error::Result;
@@ -67,7 +67,7 @@ pub async fn run(app: &App, args: &Apply) -> Result<Exit> {
             }
         }
 
-        await_write_logs(app, &control).await;
+        await_persistence(app, &control).await?;
         app.out
             .status(&format!("{} {created} created, {updated} updated, {deleted} deleted", paint(Style::Green, "✔")));
         result = ApplyResult { risks: result.risks, ..done };

@@ -9,10 +9,26 @@ use dcache_protocol::control::{EventKind, Severity};
 use dcache_protocol::level::{DEPARTURES, RECORDED_FLUSHES};
 use dcache_protocol::namespace::{DEFAULT, is_explicitly_strong};
 use dcache_protocol::size::format_duration_ms;
-use dcache_protocol::{NamespaceSpec, NodeId, NodeRecord, NodeState, Persist};
+use dcache_protocol::{Match, NamespaceSpec, NodeId, NodeRecord, NodeState, Persist};
 use std::collections::BTreeMap;
 
+/// The persistence of every key. If two values are equal, so is each key's persistence.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Persistence(Vec<(Option<Match>, Persist, bool)>);
+
 impl Metadata {
+    /// Returns how the keys are persisted.
+    pub fn persistence(&self) -> Persistence {
+        let rule = |spec: &NamespaceSpec| (spec.matches.clone(), self.persist_of(spec), self.is_logged(spec));
+        let mut rules: Vec<_> = self.namespaces.values().map(rule).collect();
+
+        // It then does not matter which namespace a key belongs to.
+        if rules.array_windows().all(|[one, next]| (one.1, one.2) == (next.1, next.2)) {
+            rules.retain(|(matches, ..)| matches.is_none());
+        }
+        Persistence(rules)
+    }
+
     /// Returns a namespace's persistence policy. If it has none, it inherits that of the `default` namespace.
     pub fn persist_of(&self, spec: &NamespaceSpec) -> Persist {
         let default = || self.namespaces.get(DEFAULT).and_then(|spec| spec.persist);

@@ -9,8 +9,11 @@
 //!
 //! A partition is *due* if it has changed and its interval has passed, or if its file must leave the disk.
 
+mod bases;
+mod state;
+
 use super::Store;
-use super::checkpoint::{Checkpoint, Kind, interrupted};
+use super::checkpoint::{Checkpoint, Kind};
 use super::rules::DiskRules;
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::PartitionId;
@@ -21,7 +24,7 @@ use dcache_storage::manifest::{EmptyRecord, Entry, Manifest};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Interval between checks for partitions that are due.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,9 +34,6 @@ const AGAIN_AFTER: Duration = Duration::from_secs(10);
 
 /// Number of abandoned saves of a partition that count as a failure.
 const ATTEMPTS_MAX: u32 = 3;
-
-/// Number of consecutive interrupted checkpoints that count as a failure.
-const INTERRUPTIONS_MAX: u32 = 20;
 
 /// Combined size of the log and the files below which the log gets no checkpoint. Even small files are costly to replace.
 const STORE_BYTES_MIN: u64 = 128 << 20;
@@ -115,16 +115,13 @@ impl Store {
         let is_moving = metadata.table.iter().any(|config| config.moving.is_some());
         written.not_before = if is_moving { now } else { now + WRITE_INTERVAL };
 
-        let Some(rules) = self.rules(metadata) else {
-            self.core.jobs().remove(Job::Persist);
-            return;
-        };
-
-        let result = self.keep_loaded_files(metadata).and_then(|()| {
+        let rules = self.rules(metadata);
+        let saved = rules.as_ref().map_or(Ok(()), |rules| {
+            self.keep_loaded_files(metadata)?;
             self.drop_superseded(metadata);
-            self.save_due(metadata, &rules, &mut written)?;
-            self.dir.commit()
+            self.save_due(metadata, rules, &mut written)
         });
+        let result = saved.and_then(|()| self.dir.commit());
         let was_failing = self.is_save_failing.swap(result.is_err(), Relaxed);
 
         if let Err(error) = result {
@@ -135,31 +132,15 @@ impl Store {
 
             self.core.jobs().record(Job::Persist, self.unix_ms(), Err(error.to_string()));
             written.not_before = self.monotonic() + AGAIN_AFTER;
-        } else if !rules.survives_crash {
+            return;
+        }
+
+        self.end_transition(metadata, rules.as_ref());
+        if !rules.is_some_and(|rules| rules.survives_crash) {
             self.core.jobs().remove(Job::Persist);
         } else if written.abandoned.is_empty() {
             self.core.jobs().record(Job::Persist, self.unix_ms(), Ok(()));
         }
-    }
-
-    /// Runs `load` on a standalone node while no file is written, and then saves the keys, if they are persisted.
-    pub fn save_after<T>(&self, load: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-        let mut written = self.writing.lock();
-
-        // A partial load must not be recovered, and the whole one is cheaper to save as files.
-        self.abandon_chain();
-        self.write_log().waive();
-        let result = load()?;
-
-        let metadata = &self.core.view().metadata;
-        written.retry_soon();
-
-        if let Some(rules) = self.rules(metadata).filter(|rules| rules.survives_crash && !metadata.is_formed()) {
-            self.persist_invalidations(true);
-            let saved = self.save_state(metadata, &rules, &mut written, None);
-            saved.map_err(|error| format!("the keys could not be saved: {error}"))?;
-        }
-        Ok(result)
     }
 
     /// Adds the partitions that have changed since the previous call to `written`.
@@ -182,13 +163,12 @@ impl Store {
         is_unfit(entry, rules, count) || self.core.replicator().is_file_expiring(partition, entry.head.logical_time)
     }
 
-    /// Returns the partitions of a cluster member that its write log does not protect yet.
-    pub(super) fn lacking_bases(&self) -> Vec<Savable> {
-        let replicator = self.core.replicator();
-        let mut due = if self.write_log().is_of_member() { replicator.savable_with_lossy() } else { Vec::new() };
+    /// Returns the interval at which the disk thread saves, if any. On a standalone node, Redis's save points decide when
+    /// the default namespace is saved.
+    pub(super) fn own_interval_ms(&self, metadata: &Metadata, rules: &DiskRules) -> Option<u64> {
+        let has_save_points = !metadata.is_formed() && rules.default_every_ms == self.core.saves().interval_ms();
 
-        due.retain(|held| !replicator.is_based(held.partition));
-        due
+        if has_save_points { rules.other_every_ms } else { rules.every_ms }
     }
 
     /// Returns the size of the log that a restart would replay.
@@ -215,31 +195,6 @@ impl Store {
         });
 
         self.core.saves().set_checkpoint(base_bytes, log_start);
-    }
-
-    /// Saves all keys of a standalone node as one state. `final_until` is set at shutdown.
-    pub(super) fn save_state(
-        &self,
-        metadata: &Metadata,
-        rules: &DiskRules,
-        written: &mut WrittenFiles,
-        final_until: Option<Instant>,
-    ) -> io::Result<()> {
-        written.follow_split(metadata);
-
-        // The log follows the node's view, which can be newer than the metadata of the disk thread.
-        self.core.replication().disk_writes.set_optional(false);
-
-        self.rewrite_log(|| {
-            loop {
-                let ticket = self.dir.ticket();
-                let result = self.attempt_state(metadata, rules, written, final_until);
-
-                if result.is_ok() || !self.dir.has_cleared_since(ticket) || self.is_ending.load(Relaxed) {
-                    return result;
-                }
-            }
-        })
     }
 
     fn save_due(&self, metadata: &Metadata, rules: &DiskRules, written: &mut WrittenFiles) -> io::Result<()> {
@@ -379,168 +334,6 @@ impl Store {
             if is_unfit(entry, rules, metadata.partitions) && !is_of_use {
                 self.dir.discard(partition.slots(metadata.partitions), None);
             }
-        }
-    }
-
-    /// Returns whether a standalone node must save its state although its log, if any, is in order.
-    fn is_state_due(&self, metadata: &Metadata, rules: &DiskRules, written: &mut WrittenFiles) -> bool {
-        let was_logged = self.dir.manifest(|manifest| manifest.log.as_ref().is_some_and(|chain| chain.is_live));
-        if was_logged && !self.write_log().is_on() {
-            return true;
-        }
-
-        // Redis's save points decide when the default namespace is saved.
-        let has_save_points = rules.default_every_ms == self.core.saves().interval_ms();
-        let every_ms = if has_save_points { rules.other_every_ms } else { rules.every_ms };
-
-        !self.due((metadata, rules), written, self.core.replicator().savable(), every_ms).is_empty()
-    }
-
-    fn attempt_state(
-        &self,
-        metadata: &Metadata,
-        rules: &DiskRules,
-        written: &mut WrittenFiles,
-        final_until: Option<Instant>,
-    ) -> io::Result<()> {
-        if is_loading(metadata) {
-            return Err(io::Error::other("some partitions have not been loaded"));
-        }
-
-        let kind = self.kind_of_new_log();
-        let mut checkpoint = Checkpoint::begin(self, (metadata, rules), written, kind, final_until)?;
-
-        // The chain has begun, so the log has every change that this misses.
-        let replicator = self.core.replicator();
-        let mut due = replicator.savable();
-        let written = checkpoint.changed(&due);
-        let entries = self.dir.entries(metadata.partitions);
-
-        let is_all_due = self.write_log().has_uncovered_keys();
-        let needs_final = final_until.is_some() && rules.has_stop;
-        due.retain(|held| {
-            let Some(entry) = entries.get(&held.partition).filter(|_| !is_all_due) else { return true };
-            let is_kept = entry.is_final() && replicator.is_clean(held.partition);
-
-            self.is_outdated(held.partition, entry, rules, metadata.partitions)
-                || !entry.tails.is_empty()
-                || (!is_kept && (needs_final || self.has_changed(held, entry, written)))
-        });
-
-        for _ in 0..ATTEMPTS_MAX {
-            checkpoint.save(&due)?;
-            due.retain(|held| !checkpoint.saved().contains(&held.partition));
-        }
-
-        match due.first() {
-            None => checkpoint.finish(),
-            Some(held) if checkpoint.should_continue() => Err(too_busy(held.partition)),
-            Some(_) if final_until.is_some() => Err(interrupted("--persist-timeout has passed".into())),
-            Some(_) => Err(interrupted("the save was interrupted".into())),
-        }
-    }
-
-    /// Takes the checkpoints that a cluster member with a write log needs.
-    fn save_bases(&self, metadata: &Metadata, rules: &DiskRules, written: &mut WrittenFiles) -> io::Result<()> {
-        // This notices a gap, which ends the chain.
-        self.append_to_log();
-        self.write_log().clear_base_request();
-
-        let chain = self.live_chain();
-        let needs_new_log = chain.as_ref().is_none_or(|chain| chain.rules != rules.sum) || self.needs_new_log();
-
-        if let Some(chain) = chain {
-            let mut due = self.lacking_bases();
-            if !needs_new_log {
-                let mut based = self.core.replicator().savable_with_lossy();
-                based.retain(|held| self.core.replicator().is_based(held.partition));
-                due.extend(self.due((metadata, rules), written, based, rules.every_ms));
-            }
-
-            if !due.is_empty() {
-                Checkpoint::begin(self, (metadata, rules), written, Kind::Bases(chain.id), None)?.save(&due)?;
-            }
-
-            // A save is abandoned if a long script keeps the partition locked.
-            if !due.is_empty() && !self.lacking_bases().is_empty() {
-                written.retry_soon();
-            }
-        }
-
-        if !needs_new_log {
-            return Ok(());
-        }
-
-        match self.rewrite_log(|| self.attempt_all_bases(metadata, rules, written)) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
-                self.core.saves().request_rewrite();
-                written.interruptions += 1;
-                if written.interruptions >= INTERRUPTIONS_MAX { Err(error) } else { Ok(()) }
-            }
-            result => result,
-        }
-    }
-
-    /// Saves every partition that needs the older segments.
-    fn attempt_all_bases(&self, metadata: &Metadata, rules: &DiskRules, written: &mut WrittenFiles) -> io::Result<()> {
-        let replicator = self.core.replicator();
-        let held =
-            || -> BTreeSet<PartitionId> { replicator.savable_with_lossy().iter().map(|it| it.partition).collect() };
-        self.require_needed(&held())?;
-
-        let kind = if self.live_chain().is_some() { Kind::Rotation } else { Kind::Start };
-        let mut checkpoint = Checkpoint::begin(self, (metadata, rules), written, kind, None)?;
-
-        for _ in 0..ATTEMPTS_MAX {
-            let mut due = replicator.savable_with_lossy();
-            due.retain(|held| !checkpoint.saved().contains(&held.partition));
-            checkpoint.save(&due)?;
-        }
-
-        if !checkpoint.should_continue() {
-            return Err(interrupted("the node is stopping".into()));
-        }
-        if !self.core.replication().has_partitions(metadata.partitions) {
-            return Err(interrupted("the partitions were split during the save".into()));
-        }
-        self.require_needed(checkpoint.saved())?;
-
-        // A learner that has a base may be admitted at any moment, unless it is incomplete.
-        let held = held();
-        let unsaved = (0..metadata.partitions).map(PartitionId).filter(|it| !checkpoint.saved().contains(it));
-        for partition in unsaved.filter(|partition| replicator.is_based(*partition)) {
-            if held.contains(&partition) {
-                return Err(interrupted(format!("partition {} is locked", partition.0)));
-            }
-            replicator.give_up_base(partition);
-        }
-
-        checkpoint.finish()
-    }
-
-    /// Fails if a partition other than those in `covered` may have to be recovered from this node's log.
-    fn require_needed(&self, covered: &BTreeSet<PartitionId>) -> io::Result<()> {
-        let me = self.core.config().member();
-        let view = self.core.view();
-
-        for (partition, config) in (0..).map(PartitionId).zip(view.metadata.table.iter()) {
-            let is_listed = config.up_to_date().any(|member| *member == me);
-            if !covered.contains(&partition) && (is_listed || self.core.replicator().has_recovered(partition)) {
-                return Err(interrupted(format!("partition {} is locked or incomplete", partition.0)));
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the kind of a standalone node's next checkpoint.
-    fn kind_of_new_log(&self) -> Kind {
-        // This notices a gap, which ends the chain.
-        self.append_to_log();
-
-        match (self.write_log().is_on(), self.live_chain()) {
-            (true, Some(_)) => Kind::Rotation,
-            (true, None) => Kind::Start,
-            (false, _) => Kind::Window,
         }
     }
 

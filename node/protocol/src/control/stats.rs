@@ -159,9 +159,9 @@ pub struct DiskStats {
     /// The time since the write log was last synced, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_synced_ms: Option<u64>,
-    /// Whether the write log needs a checkpoint before it protects all logged keys.
+    /// Whether the node has yet to save or delete keys after a change of their persistence.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub log_pending: bool,
+    pub pending: bool,
     /// The reason why the node refuses logged writes, if it does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_failure: Option<String>,

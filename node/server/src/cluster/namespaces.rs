@@ -7,8 +7,8 @@ pub mod backfill;
 pub mod defaults;
 mod fit;
 mod key_moves;
+pub mod persistence;
 pub mod pin_fence;
-pub mod write_log;
 
 use crate::cluster::Cluster;
 use dcache_cluster::health::namespaces::shape;

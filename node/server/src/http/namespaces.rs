@@ -4,7 +4,7 @@ use super::error::{Failure, Json, Path, Query};
 use super::routes::Routes;
 use super::{ApiResult, ClusterState, until_applied, wrap};
 use crate::cluster::Cluster;
-use crate::cluster::namespaces::{backfill, preview, write_log};
+use crate::cluster::namespaces::{backfill, persistence, preview};
 use axum::extract::State;
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_node_control::switchover::until_others_apply;
@@ -105,7 +105,7 @@ pub(super) async fn change(
 /// Commits a reviewed `command` that leads to `after`. If that changes the pins, also waits for the other nodes, which
 /// refuse writes to the relocated keys until they have applied it.
 ///
-/// Returns warnings if the replicas or the write logs do not have the existing keys yet.
+/// Returns warnings if the replicas or the disks have not caught up yet.
 pub(super) async fn commit_reviewed(
     cluster: &Arc<Cluster>,
     command: Command,
@@ -114,7 +114,7 @@ pub(super) async fn commit_reviewed(
     let before = cluster.metadata();
     let changes_pins = before.pinning() != after.pinning();
     let changes_replication = backfill::is_needed(&before, &after);
-    let changes_log = after.has_write_log() && before.logged_keys() != after.logged_keys();
+    let changes_persistence = before.persistence() != after.persistence();
 
     if changes_replication {
         backfill::await_previous(cluster).await?;
@@ -128,7 +128,7 @@ pub(super) async fn commit_reviewed(
     }
 
     let backfill = async { if changes_replication { backfill::await_end(cluster).await } else { None } };
-    let checkpoints = async { if changes_log { write_log::await_checkpoints(cluster).await } else { None } };
+    let checkpoints = async { if changes_persistence { persistence::await_checkpoints(cluster).await } else { None } };
     let (backfill, checkpoints) = tokio::join!(backfill, checkpoints);
     Ok(backfill.into_iter().chain(checkpoints).collect())
 }

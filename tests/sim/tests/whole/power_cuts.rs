@@ -2,19 +2,22 @@
 //!
 //! One script of writes, flushes, saves and a change of mode runs again and again, and the disk stops one operation later
 //! each time. The last write is torn, and the node continues for a while with a disk that fails. The next process must then
-//! find a state that has existed, and that is no older than the modes promise.
+//! find a state that has existed, and that is no older than the modes promise. `cluster.rs` does the same to clusters.
 
+pub mod cluster;
+mod history;
 mod migration;
 mod node;
 
 use crate::volume::{Contents, Volume};
-use dcache_protocol::{Consistency, Persist};
+use dcache_protocol::{Consistency, NamespaceSpec, Persist};
 use dcache_sim::random::Random;
-use node::{Process, State};
+use history::History;
+use node::Process;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-const INTERVAL_MS: u64 = 10_000;
+const INTERVAL_MS: u64 = 2000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
@@ -44,23 +47,6 @@ const SCRIPT: [Action; 14] = {
     [Write, Pass, FlushDatabase, Write, ChangeMode, Write, Pass, Write, Rewrite, Write, FlushAll, Write, Pass, Stop]
 };
 
-/// The states that have existed, and the promises about them.
-#[derive(Debug)]
-struct History {
-    states: Vec<State>,
-    /// The last state that a reply has confirmed.
-    acknowledged: usize,
-    /// The oldest states that may follow a crash and a power failure.
-    after_crash: usize,
-    after_power_failure: usize,
-    /// Whether the node may start without any keys.
-    may_be_empty: bool,
-    /// Whether the node must lose its keys rather than return an old value.
-    is_exact: bool,
-    /// The last acknowledged flush of each database.
-    flushes: [usize; 2],
-}
-
 impl Mode {
     fn settings(self) -> (Persist, Consistency) {
         match self {
@@ -71,65 +57,37 @@ impl Mode {
             Mode::SyncedLog => (Persist::Log, Consistency::Strong),
         }
     }
+
+    fn namespace(self) -> NamespaceSpec {
+        let (persist, consistency) = self.settings();
+
+        NamespaceSpec { persist: Some(persist), consistency, inherited: None, ..NamespaceSpec::default_namespace() }
+    }
+
+    /// Returns whether this mode returns no old value, from the moment at which it replaces `from`.
+    fn is_exact_after(self, from: Mode) -> bool {
+        self == Mode::Stop || (self == Mode::SyncedLog && from != Mode::Log)
+    }
 }
 
-impl History {
-    fn protect_all(&mut self) {
-        self.after_crash = self.acknowledged;
-        self.after_power_failure = self.acknowledged;
-        self.may_be_empty = false;
-    }
+/// Records the outcome of a request, which has emptied the `flushed` databases.
+fn note(history: &mut History, process: &Process, is_acknowledged: bool, flushed: &[usize]) {
+    history.attempt(process.state().expect("a transaction is atomic"), process.mode());
 
-    /// Records the outcome of a request, which has emptied the `flushed` databases.
-    fn note(&mut self, process: &Process, is_acknowledged: bool, flushed: &[usize]) {
-        self.states.push(process.state().expect("a transaction is atomic"));
-        if !is_acknowledged {
-            self.may_be_empty |= process.mode() == Mode::Stop;
-            return;
-        }
-        self.acknowledged = self.states.len() - 1;
-
-        match process.mode() {
-            Mode::Off | Mode::Stop => self.may_be_empty = true,
-            Mode::SyncedLog if process.is_logging() => self.protect_all(),
-            Mode::Log if process.is_logging() => self.after_crash = self.acknowledged,
-            _ => {}
-        }
-
-        // Only an unsynced log may lose a flush, and only in a power failure.
-        for database in flushed.iter().filter(|_| process.mode() == Mode::Interval) {
-            self.flushes[*database] = self.acknowledged;
-        }
-    }
-
-    fn check(&self, recovered: State, has_lost_power: bool) -> Result<(), String> {
-        let promised = if has_lost_power { self.after_power_failure } else { self.after_crash };
-
-        let oldest = if self.is_exact { self.acknowledged } else { promised };
-
-        let is_match = |index: usize| {
-            (0..2).all(|database| {
-                let is_flushed = self.states[index..].iter().any(|later| later[database] == 0);
-                let is_current = index >= self.flushes[database] && recovered[database] == self.states[index][database];
-
-                // Without a log, a flush empties the saved database and leaves the other one at its last save.
-                is_current || (is_flushed && recovered[database] == 0)
-            })
-        };
-
-        match (oldest..self.states.len()).any(is_match) || (self.may_be_empty && recovered == [0, 0]) {
-            true => Ok(()),
-            false => Err(format!("recovered {recovered:?} after {self:?}")),
-        }
+    if is_acknowledged {
+        history.acknowledge(process.mode(), process.is_logging(), flushed);
     }
 }
 
 /// Runs one action. Returns `false` if the process has ended.
 fn act(action: Action, process: &mut Process, to: Mode, history: &mut History) -> bool {
     match action {
-        Action::Write => history.note(process, process.write(history.states.len() as u64 + 1), &[]),
-        Action::FlushDatabase => history.note(process, process.request("SELECT 1\r\nFLUSHDB\r\n").is_ok(), &[1]),
-        Action::FlushAll => history.note(process, process.request("FLUSHALL\r\n").is_ok(), &[0, 1]),
+        Action::Write => {
+            let is_acknowledged = process.write(history.next_number());
+            note(history, process, is_acknowledged, &[]);
+        }
+        Action::FlushDatabase => note(history, process, process.request("SELECT 1\r\nFLUSHDB\r\n").is_ok(), &[1]),
+        Action::FlushAll => note(history, process, process.request("FLUSHALL\r\n").is_ok(), &[0, 1]),
         Action::Pass | Action::Rewrite => {
             let is_saved = process.pass(INTERVAL_MS, matches!(action, Action::Rewrite));
 
@@ -138,9 +96,8 @@ fn act(action: Action, process: &mut Process, to: Mode, history: &mut History) -
             }
         }
         Action::ChangeMode => {
-            // A mode that never returns an old value drops the keys that it cannot vouch for yet.
-            history.may_be_empty |= to != process.mode() && matches!(to, Mode::Off | Mode::Stop | Mode::SyncedLog);
-            history.is_exact = to == Mode::Stop || (to == Mode::SyncedLog && process.mode() != Mode::Log);
+            history.attempt_change(process.mode(), to);
+            history.apply_change(process.mode(), to);
             process.set_mode(to);
         }
         Action::Stop => {
@@ -149,6 +106,10 @@ fn act(action: Action, process: &mut Process, to: Mode, history: &mut History) -
             }
             return false;
         }
+    }
+
+    if !process.is_change_pending() {
+        history.confirm_change(process.mode());
     }
     true
 }
@@ -168,18 +129,7 @@ fn run((contents, before): &(Contents, Process), to: Mode, script: &[Action], op
     let volume = Arc::<Mutex<Volume>>::default();
     volume.lock().restore(contents.clone());
 
-    let is_off = before.mode() == Mode::Off;
-    let states = vec![if is_off { [0, 0] } else { [1, 1] }];
-    let mut history = History {
-        states,
-        acknowledged: 0,
-        after_crash: 0,
-        after_power_failure: 0,
-        may_be_empty: false,
-        is_exact: matches!(before.mode(), Mode::Stop | Mode::SyncedLog),
-        flushes: [0; 2],
-    };
-
+    let mut history = History::new(before.mode());
     let mut process = before.restart(&volume, Some(operations));
     let has_stopped = || volume.lock().changes_left == Some(0);
 
@@ -210,10 +160,7 @@ fn run((contents, before): &(Contents, Process), to: Mode, script: &[Action], op
 
         let next = last.restart(&volume, None).filter(Process::is_serving).ok_or("the next process does not serve")?;
 
-        // Without persistence, a node still loads the files that it has not had time to delete.
-        if last.mode() != Mode::Off {
-            history.check(next.state()?, seed > 0)?;
-        }
+        history.check(next.state()?, seed > 0)?;
     }
     Ok(is_cut)
 }
@@ -255,6 +202,11 @@ fn power_cut_keeps_a_promised_state() {
 #[cfg(feature = "sweeps")]
 fn power_cut_catches_mutants() {
     use dcache_cluster::mutant::{Rule, break_rule};
+
+    break_rule(Some(Rule::ChangesAwaitTheDisk));
+    for to in [Mode::Off, Mode::Interval, Mode::Log] {
+        assert!(check_change(Mode::Stop, to).is_err(), "an early return is not caught: {to:?}");
+    }
 
     for (rule, mode) in [
         (Rule::WritesAwaitTheDirtyMark, Mode::Stop),

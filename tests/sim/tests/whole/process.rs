@@ -211,7 +211,7 @@ impl Process {
         process.task(operate);
         process.task(run_disk);
         process.task(run_recorder);
-        if world.layout.has_write_log() {
+        if world.layout.has_write_log() || world.setting.power_cut.is_some() {
             process.task(run_log);
             process.task(run_log_sync);
         }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Cursor, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The path of every node's data directory.
 pub const DATA_DIR: &str = "/data";
@@ -41,6 +42,8 @@ pub struct Volume {
     life: u64,
     /// The number of changes that still succeed. The next process starts without this limit.
     pub changes_left: Option<u64>,
+    /// The same limit, for several volumes together.
+    pub shared_changes_left: Option<Arc<AtomicU64>>,
     /// Files whose paths end with this text cannot be opened for reading.
     pub unreadable: Option<&'static str>,
     /// The free and the total bytes that are reported, if any.
@@ -137,12 +140,19 @@ impl Mount {
     /// Attaches a new process, after which the previous one can make no more changes.
     pub fn attach(volume: &Arc<Mutex<Volume>>) -> Arc<Mount> {
         let mut state = volume.lock();
-        (state.life, state.changes_left) = (state.life + 1, None);
+        state.life += 1;
+        state.changes_left = None;
+        state.shared_changes_left = None;
+
         Arc::new(Mount { volume: volume.clone(), life: state.life })
     }
 
     fn change(&self) -> io::Result<MutexGuard<'_, Volume>> {
         let mut volume = self.volume.lock();
+        if let Some(shared) = volume.shared_changes_left.as_ref().filter(|_| volume.life == self.life) {
+            volume.changes_left = Some(shared.update(Relaxed, Relaxed, |left| left.saturating_sub(1)));
+        }
+
         if volume.life != self.life || volume.changes_left == Some(0) {
             return Err(io::Error::other("the disk has stopped"));
         }

@@ -6,6 +6,7 @@ use crate::invalidation_faults;
 use crate::mixed::{self, features::Features, rare::Probes};
 use crate::net::{self, MS, Net, NodeClock, now};
 use crate::operator;
+use crate::power_cuts::cluster::{self as power_cuts, Cut};
 use crate::process::Process;
 use crate::restarts::{self, Episode, Invalidations};
 use crate::staleness::Staleness;
@@ -92,6 +93,8 @@ pub struct Setting {
     pub backfills: bool,
     /// Whether to run only the scenario of `settings.rs`.
     pub changes_settings: bool,
+    /// If set, runs only the scenario of `power_cuts/cluster.rs`.
+    pub power_cut: Option<Cut>,
     /// If set, runs only the scenario of `mixed.rs`, with these features.
     pub mixed: Option<Features>,
 }
@@ -99,7 +102,7 @@ pub struct Setting {
 impl Setting {
     /// Returns whether clients send scripts and transactions.
     pub fn runs_rounds(&self) -> bool {
-        self.transfers.is_some() || self.mixed.is_some() || self.changes_settings
+        self.transfers.is_some() || self.mixed.is_some() || self.changes_settings || self.power_cut.is_some()
     }
 }
 
@@ -123,6 +126,9 @@ impl Layout {
     fn new(seed: u64, setting: Setting) -> Layout {
         if let Some(features) = setting.mixed {
             return mixed::layout::choose(seed, features);
+        }
+        if let Some(cut) = setting.power_cut {
+            return cut.layout();
         }
 
         let strong = NamespaceSpec {
@@ -588,6 +594,9 @@ impl World {
         if self.setting.changes_settings {
             return crate::settings::run(self).await;
         }
+        if let Some(cut) = self.setting.power_cut {
+            return power_cuts::run(self, cut).await;
+        }
         if self.setting.fills_nodes {
             return crate::full_nodes::run(self).await;
         }
@@ -700,6 +709,7 @@ impl World {
                     held == partition.replicas.len() && held > usize::from(view.metadata.replica_count())
                 }
                 held if self.setting.mixed.is_some() || self.setting.has_write_log => held == partition.replicas.len(),
+                held if self.setting.power_cut.is_some() => held == partition.replicas.len(),
                 held => held == 2,
             });
             if outcome.violation.is_none() && !whole {

@@ -16,7 +16,7 @@ use dcache_app::output::{LiveLine, Style, clean, paint};
 use dcache_client::{Control, Error};
 use dcache_protocol::LEVEL;
 use dcache_protocol::apply::ApplyRequest;
-use dcache_protocol::control::{ClusterStatus, DiskStats, ErrorCode, NamespaceStatus};
+use dcache_protocol::control::{ClusterStatus, ErrorCode, Job, NamespaceStatus, NodeReport};
 use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::namespace::{
     ClusterShape, DEFAULT, NamespaceChange, NamespaceDeclaration, NamespaceSpecs, Pinning, Protection, merge,
@@ -134,7 +134,7 @@ pub async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) 
     app.confirm(&question, Danger::Moderate, &app.target()?)?;
 
     let status = preview.send(app, name, &[], async |accepted| control.delete_namespace(name, accepted).await).await?;
-    await_write_logs(app, control).await;
+    await_persistence(app, control).await?;
     app.out.status(&format!("{} namespace {} deleted", paint(Style::Green, "✔"), clean(name)));
     if app.out.is_machine() {
         app.out.object("Namespace", &status)?;
@@ -167,7 +167,7 @@ async fn carry_out(
 
     let request = async |accepted: &[Protection]| control.set_namespace(declaration, accepted).await;
     let status = preview.send(app, name, accepted, request).await?;
-    await_write_logs(app, control).await;
+    await_persistence(app, control).await?;
 
     if !differences.is_empty() {
         app.out.status(&format!("{} {name}: {differences}", paint(Style::Green, "✔")));
@@ -269,22 +269,46 @@ impl Preview {
     }
 }
 
-/// Waits until every node's write log protects the logged keys, or fails. A node has warned if either takes long.
-pub async fn await_write_logs(app: &App, control: &Control) {
+/// Waits until every node's disk follows the namespaces' persistence. Fails if some cannot.
+pub async fn await_persistence(app: &App, control: &Control) -> Result<()> {
     let line = LiveLine::start(&app.out);
-    let is_saving = |disk: &DiskStats| disk.log_pending && disk.log_failure.is_none() && disk.locked.is_none();
 
-    while let Ok(status) = control.cluster().await {
-        let saving = status.nodes.iter().filter(|node| node.report.iter().flat_map(|it| &it.disk).any(is_saving));
-        let names: Vec<&str> = saving.map(|node| node.name.as_str()).collect();
-        if names.is_empty() {
-            break;
+    let failures = loop {
+        let status = control.cluster().await?;
+        let pending = status.nodes.iter().filter_map(|node| Some((&node.name, node.report.as_ref()?)));
+        let pending = pending.filter(|(_, report)| report.disk.as_ref().is_some_and(|disk| disk.pending));
+
+        let mut saving = Vec::new();
+        let mut failures = Vec::new();
+        for (name, report) in pending {
+            match disk_failure(report) {
+                Some(why) => failures.push(format!("{name}: {why}")),
+                None => saving.push(name.as_str()),
+            }
+        }
+        if saving.is_empty() {
+            break failures;
         }
 
-        line.show(format!("waiting for the checkpoint of {}", clean(&names.join(", "))));
+        line.show(format!("waiting for the checkpoint of {}", clean(&saving.join(", "))));
         tokio::time::sleep(CHECKPOINT_POLL_INTERVAL).await;
-    }
+    };
     line.finish();
+
+    if failures.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::new(Exit::Partial, "the settings are stored, but persistence is not in effect on every node")
+        .why(clean(&failures.join("; ")))
+        .hint("fix the cause; the nodes retry, and dcache doctor shows when they have succeeded"))
+}
+
+/// Returns the reason why a node cannot write to its disk, if it cannot.
+fn disk_failure(report: &NodeReport) -> Option<&str> {
+    let disk = report.disk.as_ref()?;
+    let save = report.jobs.iter().find(|job| job.name == Job::Persist.name());
+
+    disk.locked.as_deref().or(disk.log_failure.as_deref()).or_else(|| save?.error.as_deref())
 }
 
 fn warn(app: &App, warning: &str) {

@@ -31,10 +31,12 @@ const KEYS_INSPECTED: usize = 100;
 impl Cluster {
     /// Returns this node's stats.
     pub fn report(&self) -> NodeReport {
+        let store = &self.shared.store;
+
         let mut report = self.shared.core.report(process::resident_bytes(), self.shared.buffers.held());
         report.links = self.shared.links.stats();
         report.server_certificate = self.shared.tls.as_ref().map(|tls| (&tls.certificate()).into());
-        report.disk = self.shared.store.is_in_use(&self.metadata()).then(|| self.shared.store.stats());
+        report.disk = (store.is_in_use(&self.metadata()) || store.is_change_pending()).then(|| store.stats());
         report.connections_cut = self.shared.cut.all();
         report.host = self.shared.host.stats();
         report.source_heartbeats = self.source_heartbeats.report();

@@ -1,11 +1,12 @@
 //! One process of a standalone node with the default settings. Calls stand in for its threads.
 
 use super::Mode;
+use super::history::State;
 use crate::volume::{DATA_DIR, Mount, Volume};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_core::{Clock, Config, ListenerKind, Node, Session, Step};
 use dcache_node_io::persist::{Store, recover_standalone};
-use dcache_protocol::{Incarnation, NamespaceSpec, NodeId, NodeRecord};
+use dcache_protocol::{Incarnation, NodeId, NodeRecord};
 use dcache_replication::commit_wait::HeldReplies;
 use dcache_state::clients::Wake;
 use dcache_storage::directory::Owners;
@@ -18,10 +19,7 @@ const ID: NodeId = NodeId(1);
 const PARTITIONS: u16 = 4;
 
 /// Keys in different partitions.
-const KEYS: [&str; 3] = ["a", "b", "c"];
-
-/// The number of the last write to databases 0 and 1, or 0 for one that is empty.
-pub type State = [u64; 2];
+pub const KEYS: [&str; 3] = ["a", "b", "c"];
 
 thread_local! {
     static NOW: Cell<Duration> = const { Cell::new(Duration::from_secs(1)) };
@@ -45,11 +43,9 @@ fn fresh_metadata(incarnation: Incarnation) -> Metadata {
 }
 
 fn set_mode(metadata: &mut Metadata, mode: Mode) {
-    let (persist, consistency) = mode.settings();
-    let spec =
-        NamespaceSpec { persist: Some(persist), consistency, inherited: None, ..NamespaceSpec::default_namespace() };
-
-    metadata.apply(&Command::SetNamespace { spec: Box::new(spec) }, unix_ms()).expect("the change is valid");
+    metadata
+        .apply(&Command::SetNamespace { spec: Box::new(mode.namespace()) }, unix_ms())
+        .expect("the change is valid");
 }
 
 impl Process {
@@ -119,7 +115,11 @@ impl Process {
 
     /// Returns whether the write log is in effect for all keys.
     pub fn is_logging(&self) -> bool {
-        self.store.is_log_live() && !self.store.stats().log_pending
+        self.store.is_log_live() && !self.is_change_pending()
+    }
+
+    pub fn is_change_pending(&self) -> bool {
+        self.store.is_change_pending()
     }
 
     /// Changes the mode. The `disk` thread gets its turn later.

@@ -1,4 +1,4 @@
-//! Waits until the nodes' write logs protect the keys that a change of the namespaces has made logged.
+//! Waits until the nodes' disks follow a change of persistence.
 
 use crate::cluster::Cluster;
 use dcache_protocol::control::NodeReport;
@@ -26,16 +26,16 @@ pub async fn await_checkpoints(cluster: &Arc<Cluster>) -> Option<String> {
         if Instant::now() >= deadline {
             let nodes = pending.join(", ");
             return Some(format!(
-                "the write log protects the keys only after a checkpoint, which is not complete on {nodes}"
+                "the new persistence takes effect with a checkpoint, which is not complete on {nodes}"
             ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Returns the names of the running nodes that have not confirmed a log which follows the namespaces at `epoch`.
+/// Returns the names of the running nodes whose disks do not follow the namespaces at `epoch`.
 async fn pending_nodes(cluster: &Arc<Cluster>, epoch: Epoch) -> Vec<String> {
-    let is_done = |report: NodeReport| report.epoch >= epoch && !report.disk.is_some_and(|disk| disk.log_pending);
+    let is_done = |report: NodeReport| report.epoch >= epoch && !report.disk.is_some_and(|disk| disk.pending);
     let metadata = cluster.metadata();
 
     let running = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
