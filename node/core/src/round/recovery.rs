@@ -17,6 +17,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Maximum time between probes, so that a coordinator that has crashed is noticed soon even if it may be slow.
+const PROBE_INTERVAL_MAX: Duration = Duration::from_millis(100);
+
 /// Outcomes are kept for this long, and for as long as a partition was unavailable within that time.
 const OUTCOME_RETENTION: Duration = Duration::from_secs(3600);
 
@@ -126,7 +129,7 @@ impl Task for Watch {
             {
                 ballot.promise()
             }
-            None if cx.since(last_sign) >= PROBE_AFTER.max(probe_timeout / 2) => {
+            None if cx.since(last_sign) >= (probe_timeout / 2).clamp(PROBE_AFTER, PROBE_INTERVAL_MAX) => {
                 self.probe = Some(cx.send(self.id.lane.node, &Message::Probe(self.id)));
                 self.probed_at = cx.now;
             }

@@ -86,7 +86,13 @@ impl Attempt {
     fn new(cx: &RoundContext<'_>, job: &Job, history: History, held: Vec<u16>, timing: Timing) -> Box<Attempt> {
         // The source of a blocking move is held for its client.
         let _passes = job.mover.get().map(|_| cx.node.locks.pass_turns(cx.thread));
-        let round = Round::new(cx, job.holder(), history.retries.probe_timeout(cx));
+
+        // Without undo data, an abort tears the request, so only a node that has failed may cause one.
+        let probe_timeout = match history.is_exclusive {
+            true => cx.node.failure_timeout().gateway_retry(),
+            false => history.retries.probe_timeout(cx),
+        };
+        let round = Round::new(cx, job.holder(), probe_timeout);
         let timing = if history.is_exclusive { Timing::Irreversible } else { timing };
         let epoch = history.is_exclusive.then(|| cx.view.epoch_named());
 

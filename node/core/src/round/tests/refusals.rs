@@ -11,6 +11,7 @@ use dcache_protocol::resp::value::encode_request;
 use dcache_state::clients::listener_kind::ListenerKind::Gateway;
 use dcache_state::sub_request::ForwardError;
 use std::sync::Arc;
+use std::time::Duration;
 
 const NODES: usize = 2;
 
@@ -150,6 +151,31 @@ fn node_failure_before_a_flush_undoes_the_script() {
     let reply = client.finish(script);
     assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
     assert_eq!(client.request(&format!("EXISTS {key}")), ":0|");
+}
+
+#[test]
+fn short_stall_does_not_tear_a_flushing_script() {
+    let cluster = Cluster::new(NODES);
+    let (local, remote) = (key_of(0, NODES, 0), key_of(1, NODES, 0));
+    let mut client = cluster.client(0, Gateway);
+    client.request(&format!("SET {remote} 1"));
+
+    cluster.set_stopped(1, true);
+    let source = "redis.call('SET', KEYS[1], 1) return redis.call('FLUSHDB')";
+    let script = client.start(&["EVAL", source, "1", &local]);
+    cluster.run_until(|| true);
+    cluster.set_stopped(1, false);
+    while cluster.hop() {}
+
+    // The script holds all slots, and has yet to run.
+    cluster.set_stopped(0, true);
+    let until = cluster.nodes[1].now() + Duration::from_millis(400);
+    cluster.run_until(|| cluster.nodes[1].now() >= until);
+    cluster.set_stopped(0, false);
+    cluster.run_until(|| script.job().is_some_and(|job| job.reply.is_settled()));
+
+    assert_eq!(client.finish(script), "+OK|");
+    assert_eq!(client.request(&format!("EXISTS {local} {remote}")), ":0|");
 }
 
 #[test]
