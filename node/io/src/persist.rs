@@ -44,7 +44,7 @@ use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_core::Node;
 use dcache_protocol::PartitionId;
-use dcache_protocol::control::DiskStats;
+use dcache_protocol::control::{DiskStats, Job};
 use dcache_replication::FoundFile;
 use dcache_storage::directory::Owners;
 use dcache_storage::invalidation_log::InvalidationLog;
@@ -247,31 +247,39 @@ impl Store {
             self.core.replication().disk_writes.set_optional(self.has_nothing_to_reload(metadata));
         }
 
-        let is_registered = self.is_registered(metadata);
-        if is_registered {
-            self.begin_transition(metadata);
-        }
+        let follow = || self.follow_persistence(metadata, || self.load_and_save(metadata));
+        let command = self.is_registered(metadata).then(follow).flatten();
 
-        let mut command = None;
-        if is_registered && self.follow_metadata(metadata).is_ok() && self.seal_log(metadata) {
-            self.drop_if_turned_off(metadata);
-            self.return_due(metadata);
-            self.read_due(metadata);
-            self.count_damaged_files(metadata);
-            command = self.serve_recovered(metadata);
-
-            if let Some(why) = &self.locked {
-                self.fail_starting_log(why);
-            } else {
-                self.persist_invalidations(self.is_in_use(metadata));
-                // Writing files would delay the recovered partitions.
-                if command.is_none() {
-                    self.write_due(metadata);
-                    self.dir.encrypt_kept();
-                }
-            }
-        }
         self.sweep();
+        command
+    }
+
+    fn load_and_save(&self, metadata: &Metadata) -> Option<Command> {
+        if let Err(error) = self.follow_metadata(metadata) {
+            self.core.jobs().record(Job::Persist, self.unix_ms(), Err(error.to_string()));
+            return None;
+        }
+        if !self.seal_log(metadata) {
+            return None;
+        }
+
+        self.drop_if_turned_off(metadata);
+        self.return_due(metadata);
+        self.read_due(metadata);
+        self.count_damaged_files(metadata);
+        let command = self.serve_recovered(metadata);
+
+        if let Some(why) = &self.locked {
+            self.fail_starting_log(why);
+            return command;
+        }
+        self.persist_invalidations(self.is_in_use(metadata));
+
+        // Writing files would delay the recovered partitions.
+        if command.is_none() {
+            self.write_due(metadata);
+            self.dir.encrypt_kept();
+        }
         command
     }
 

@@ -121,7 +121,8 @@ impl Store {
             self.drop_superseded(metadata);
             self.save_due(metadata, rules, &mut written)
         });
-        let result = saved.and_then(|()| self.dir.commit());
+        let result =
+            saved.and_then(|()| self.dir.commit()).and_then(|()| self.end_transition(metadata, rules.as_ref()));
         let was_failing = self.is_save_failing.swap(result.is_err(), Relaxed);
 
         if let Err(error) = result {
@@ -135,7 +136,6 @@ impl Store {
             return;
         }
 
-        self.end_transition(metadata, rules.as_ref());
         if !rules.is_some_and(|rules| rules.survives_crash) {
             self.core.jobs().remove(Job::Persist);
         } else if written.abandoned.is_empty() {

@@ -1,19 +1,21 @@
 //! Tracks whether the disk has caught up with a change of persistence, so that the control API can wait for that.
 //!
 //! A change is *pending* from the moment at which the node applies it, until every key that it holds is saved as the new
-//! settings require, or deleted from the disk. A start counts as a change, because it may have interrupted one.
+//! settings require, or deleted from the disk.
 
 use super::Store;
 use super::rules::DiskRules;
 use dcache_cluster::metadata::{Metadata, Persistence};
 use dcache_cluster::mutant::{Rule, is_broken};
+use dcache_protocol::control::Job;
 use dcache_replication::saving::Savable;
+use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The latest change of persistence that the disk thread has seen.
 #[derive(Debug, Default)]
 pub(super) struct Transition {
-    /// The settings, or `None` before the thread's first iteration.
+    /// The settings, or `None` until the thread's first iteration has ended.
     target: Option<Persistence>,
     is_pending: bool,
 }
@@ -31,24 +33,33 @@ impl Store {
         (is_pending || awaits_log) && !is_broken(Rule::ChangesAwaitTheDisk)
     }
 
-    /// Begins a transition if `metadata` has changed the persistence. Must precede any I/O for the new settings.
-    pub(super) fn begin_transition(&self, metadata: &Metadata) {
+    /// Runs an `iteration` of the disk thread, after beginning a transition if `metadata` has changed the persistence.
+    pub(super) fn follow_persistence<T>(&self, metadata: &Metadata, iteration: impl FnOnce() -> T) -> T {
         let target = metadata.persistence();
 
         let mut transition = self.transition.lock();
-        let has_changed = transition.target.as_ref() != Some(&target);
-        *transition = Transition { target: Some(target), is_pending: transition.is_pending || has_changed };
+        let has_changed = transition.target.as_ref().is_some_and(|before| *before != target);
+        if has_changed {
+            *transition = Transition { target: Some(target.clone()), is_pending: true };
+        }
         drop(transition);
 
+        // An earlier failure says nothing about the new settings.
         if has_changed {
+            self.core.jobs().remove(Job::Persist);
             self.writing.lock().retry_soon();
         }
+
+        // A change may precede the first iteration, so that counts as pending too.
+        let result = iteration();
+        self.transition.lock().target.get_or_insert(target);
+        result
     }
 
     /// Ends the transition if the manifest, which has just been committed, follows `rules`.
-    pub(super) fn end_transition(&self, metadata: &Metadata, rules: Option<&DiskRules>) {
-        if !self.transition.lock().is_pending {
-            return;
+    pub(super) fn end_transition(&self, metadata: &Metadata, rules: Option<&DiskRules>) -> io::Result<()> {
+        if !self.transition.lock().is_pending || self.unreadable().is_some() {
+            return Ok(());
         }
 
         let is_done = match rules {
@@ -56,9 +67,10 @@ impl Store {
             None => self.dir.is_empty() || self.is_load_only.load(Relaxed),
         };
         if is_done {
-            self.collect_garbage();
+            self.dir.collect_garbage()?;
             self.transition.lock().is_pending = false;
         }
+        Ok(())
     }
 
     fn has_saved_all(&self, metadata: &Metadata, rules: &DiskRules) -> bool {

@@ -261,8 +261,9 @@ fn start_without_save_loads_and_keeps_files() {
     // Saving another namespace rewrites the shared files, but only once they are preserved.
     let obstacle = home.file("dcache-dump@6379/kept", "");
     let mut node = start("''");
-    node.ok(&home, &["namespace", "set", "other", "--prefix", "other:", "--persist", "1m"]);
-    wait_until("the failure is logged", || node.log().contains("cannot keep the earlier files").then_some(()));
+    let outcome = node.run(&home, &["namespace", "set", "other", "--prefix", "other:", "--persist", "1m"]);
+    assert_eq!(outcome.code, 9, "{outcome:?}");
+    assert!(node.log().contains("cannot keep the earlier files"), "{}", node.log());
 
     std::fs::remove_file(obstacle).unwrap();
     stop(&mut node);

@@ -14,7 +14,6 @@ use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::{LiveLine, Style, clean, paint};
 use dcache_client::{Control, Error};
-use dcache_protocol::LEVEL;
 use dcache_protocol::apply::ApplyRequest;
 use dcache_protocol::control::{ClusterStatus, ErrorCode, Job, NamespaceStatus, NodeReport};
 use dcache_protocol::level::SAFE_DEFAULTS;
@@ -23,6 +22,7 @@ use dcache_protocol::namespace::{
 };
 use dcache_protocol::size::format_size;
 use dcache_protocol::text::counted;
+use dcache_protocol::{LEVEL, NodeState};
 use std::time::Duration;
 
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -272,11 +272,22 @@ impl Preview {
 /// Waits until every node's disk follows the namespaces' persistence. Fails if some cannot.
 pub async fn await_persistence(app: &App, control: &Control) -> Result<()> {
     let line = LiveLine::start(&app.out);
+    let mut first_epoch = None;
 
     let failures = loop {
-        let status = control.cluster().await?;
-        let pending = status.nodes.iter().filter_map(|node| Some((&node.name, node.report.as_ref()?)));
-        let pending = pending.filter(|(_, report)| report.disk.as_ref().is_some_and(|disk| disk.pending));
+        let status = match control.cluster().await {
+            // The change may have revoked the caller's access. The node has then warned of any delay.
+            Err(Error::Api(error)) if matches!(error.code, ErrorCode::Unauthenticated | ErrorCode::Forbidden) => {
+                break Vec::new();
+            }
+            result => result?,
+        };
+
+        let epoch = *first_epoch.get_or_insert(status.epoch);
+        let is_pending = |report: &NodeReport| report.epoch < epoch || report.disk.iter().any(|disk| disk.pending);
+
+        let running = status.nodes.iter().filter(|node| node.state == NodeState::Up);
+        let pending = running.filter_map(|node| Some((&node.name, node.report.as_ref().filter(|it| is_pending(it))?)));
 
         let mut saving = Vec::new();
         let mut failures = Vec::new();
