@@ -313,7 +313,7 @@ impl Cluster {
             return;
         }
         if metadata.is_formed() {
-            self.note_level(&metadata);
+            self.note_level(metadata);
         }
         let leadership = ControlInput::Leadership { leader };
         // A reopened log starts from an older state than the one in effect, so ignore older epochs. A standalone

@@ -54,8 +54,9 @@ pub struct Directory {
 #[derive(Debug, Default)]
 struct State {
     manifest: Manifest,
-    /// Whether `manifest` may differ from the one on disk.
+    /// Whether `manifest` may differ from the one that is on disk, or that is being written.
     is_changed: bool,
+    is_committing: bool,
     /// Whether the disk has a manifest.
     is_created: bool,
     /// The reason why the manifest on disk could not be read. It must not be replaced meanwhile.
@@ -190,11 +191,14 @@ impl Directory {
 
         state.attempted.add(&needed);
         state.is_changed = false;
+        state.is_committing = true;
         drop(state);
 
         let written = copies.write(&*self.disk, &manifest);
 
         let mut state = self.state.lock();
+        state.is_committing = false;
+
         if written.is_err() {
             state.is_changed = true;
             return written.map_err(|error| io::Error::new(error.kind(), format!("the manifest: {error}")));
@@ -236,7 +240,9 @@ impl State {
             apply_discard(&mut self.manifest, slots, database);
             self.is_changed = true;
         }
-        self.is_changed
+
+        // The commit in progress may be the one that removes these keys, and may yet fail.
+        self.is_changed || self.is_committing
     }
 }
 

@@ -340,3 +340,25 @@ fn copy_from_during_a_save_is_refused() {
     fs::write(earlier, bytes).expect("written");
     assert!(open_as(data.path(), None).require_one_moment().is_err());
 }
+
+#[test]
+fn discard_during_a_commit_needs_another() {
+    let data_dir = tempfile::tempdir().expect("a temporary directory");
+    let disk = Arc::new(dcache_fixture::disk::FlakyDisk::default());
+    let owners = Owners { node: NodeId(7), cluster: None, earlier_process: None };
+    let dir = Directory::open(disk.clone(), data_dir.path(), owners);
+
+    save(&dir, 0, "key");
+    assert!(dir.discard(ALL_SLOTS, None));
+
+    std::thread::scope(|scope| {
+        let _hanging = disk.overwrites.lock();
+        let commit = scope.spawn(|| dir.commit().expect("committed"));
+        while dir.state.lock().is_changed && !commit.is_finished() {
+            std::thread::yield_now();
+        }
+
+        assert!(dir.discard(ALL_SLOTS, None));
+    });
+    assert!(!dir.discard(ALL_SLOTS, None));
+}
