@@ -117,12 +117,12 @@ impl Directory {
         state.manifest.is_empty() && state.unread.is_none()
     }
 
-    /// Returns whether `slots` have a file that survives a power failure.
-    pub fn has_durable_file(&self, slots: SlotRange) -> bool {
+    /// Returns whether `slots` have a file that survives a power failure, or their last save has found no keys to save.
+    pub fn is_saved(&self, slots: SlotRange) -> bool {
         let state = self.state.lock();
-        let entry = state.manifest.entries.get(slots).filter(|entry| entry.fault.is_none());
+        let entry = state.manifest.entries.get(slots).filter(|entry| entry.fault.is_none() && !entry.was_empty);
 
-        entry.and_then(|entry| entry.file).is_some_and(|file| state.committed.has_file(file.name))
+        entry.is_some_and(|entry| entry.file.is_none_or(|file| state.committed.has_file(file.name)))
     }
 
     /// Changes the manifest in memory. `change` must not block.

@@ -32,7 +32,7 @@ impl Store {
 
         ((is_periodic && !keeps_a_holder) || (is_clean && self.locked.is_none()))
             && !self.core.replicator().is_based(partition)
-            && !self.dir.has_durable_file(partition.slots(metadata.partitions))
+            && !self.dir.is_saved(partition.slots(metadata.partitions))
             && self.core.replicator().has_entries(partition)
     }
 

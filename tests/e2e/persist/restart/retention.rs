@@ -273,6 +273,17 @@ fn start_without_save_loads_and_keeps_files() {
 }
 
 #[test]
+fn move_ends_if_no_key_is_persisted() {
+    let home = Home::for_failover();
+    let nodes = cluster(&home, 2, 0, "1s");
+    nodes[0].ok(&home, &["namespace", "set", "private", "--prefix", "p:", "--persist", "off", "--yes"]);
+    fill(&nodes[0].gateway, "p:", VALUE);
+
+    nodes[0].ok(&home, &["cluster", "drain", "n2", "--yes"]);
+    assert_eq!(served(&nodes[0].gateway, "p:"), key_count());
+}
+
+#[test]
 fn stop_that_cannot_save_exits_with_an_error() {
     let home = Home::new();
     let mut node = saved_node(&home, &[], VALUE);

@@ -222,6 +222,7 @@ fn regression_seeds_pass() {
         (2061836, "a subscriber is disconnected, because it has not read for a minute"),
         (2063159, "a pop takes from its second key, although an older waiter leaves it an element of the first"),
         (2069387, "a small edit of a large hash evicts a key in advance, and then does not fit"),
+        (2072660, "a move waits for the file of a partition that has no key to save"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
