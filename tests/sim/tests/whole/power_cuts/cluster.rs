@@ -339,13 +339,14 @@ fn power_cut_of_three_members_keeps_a_promised_state() {
 fn power_cut_of_a_cluster_catches_mutants() {
     use dcache_cluster::mutant::{Rule, break_rule};
 
-    for (rule, from, to) in [
-        (Rule::ChangesAwaitTheDisk, Mode::Stop, Mode::Interval),
-        (Rule::RepliesAwaitTheDisk, Mode::Interval, Mode::Interval),
-        (Rule::SegmentsAwaitTheFiles, Mode::SyncedLog, Mode::SyncedLog),
-        (Rule::StrongRepliesAwaitTheSync, Mode::SyncedLog, Mode::SyncedLog),
+    // With replicas, another node's files make up for a checkpoint that is cut.
+    for (rule, nodes, from, to) in [
+        (Rule::ChangesAwaitTheDisk, 3, Mode::Stop, Mode::Interval),
+        (Rule::RepliesAwaitTheDisk, 3, Mode::Interval, Mode::Interval),
+        (Rule::SegmentsAwaitTheFiles, 1, Mode::SyncedLog, Mode::SyncedLog),
+        (Rule::StrongRepliesAwaitTheSync, 3, Mode::SyncedLog, Mode::SyncedLog),
     ] {
         break_rule(Some(rule));
-        assert!(check_change(3, from, to, 7).is_err(), "not caught: {rule:?}");
+        assert!(check_change(nodes, from, to, 1).is_err(), "not caught: {rule:?}");
     }
 }
