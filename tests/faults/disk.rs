@@ -224,11 +224,13 @@ fn nearly_full_disk_replaces_files_one_by_one() {
     let disk = Disk::of_size(&lab, "n1", "24m");
     let keys = || (0..64).map(|number| format!("key:{number}"));
 
-    // Each later save has room for about a third of the keys beside the earlier one.
-    for (letter, persist) in [("a", "stop"), ("b", "stop"), ("c", "1h")] {
+    // Each later save has room for about a third of the keys beside the earlier one. That is too little for an interval's
+    // save, which replaces all files at once, so only the shutdown succeeds.
+    for (letter, persist, code) in [("a", "stop", 0), ("b", "stop", 0), ("c", "1h", 9)] {
         let mut node = disk.start(&lab, 0);
         node.wait_until_ready();
-        node.ok(&lab.home, &["namespace", "set", "default", "--persist", persist]);
+        let outcome = node.run(&lab.home, &["namespace", "set", "default", "--persist", persist]);
+        assert_eq!(outcome.code, code, "{outcome:?}");
 
         let mut client = RespClient::connect(&node.gateway);
         for key in keys() {

@@ -210,7 +210,9 @@ impl<'a> Checkpoint<'a> {
         }
 
         let threads = if self.final_until.is_some() { self.store.threads() } else { 1 };
-        let available = self.store.dir.available_bytes(self.reserve());
+
+        // A file can be larger than its keys are in memory, and the last one of the batch must still fit.
+        let available = self.store.dir.available_bytes(self.reserve()) / 2;
 
         let mut bytes = 0;
         let fits = |(index, held): &(usize, &Savable)| {
