@@ -10,7 +10,7 @@
 //!
 //! `dcache-storage` has the files and their manifest. Requests wait only for the write log and the recorder.
 //! `retention.rs` decides when a saved state may be removed. A file that cannot be read is never treated as missing; see
-//! `unreadable.rs`.
+//! `unreadable.rs`. `transition.rs` tracks whether the disk follows a change of persistence.
 
 mod checkpoint;
 mod damaged;

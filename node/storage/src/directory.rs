@@ -56,6 +56,7 @@ struct State {
     manifest: Manifest,
     /// Whether `manifest` may differ from the one that is on disk, or that is being written.
     is_changed: bool,
+    /// Whether a manifest is being written.
     is_committing: bool,
     /// Whether the disk has a manifest.
     is_created: bool,

@@ -50,7 +50,7 @@ impl Store {
             self.writing.lock().retry_soon();
         }
 
-        // A change may precede the first iteration, so that counts as pending too.
+        // The node reports a pending change until its first iteration has ended, because one may have preceded it.
         let result = iteration();
         self.transition.lock().target.get_or_insert(target);
         result
