@@ -752,6 +752,18 @@ impl Engine {
         (0..self.stripes.len()).map(of_stripe).sum()
     }
 
+    /// Like [`Engine::count_where`], for the entries that have an expiry.
+    pub fn count_expiring_where(&self, database: u16, counts: &dyn Fn(u16) -> bool) -> u64 {
+        let mut sum = 0;
+
+        for stripe in &self.stripes {
+            let stripe = stripe.lock();
+            let slots = stripe.slot_stats().map(|(slot, ..)| slot).filter(|slot| counts(*slot));
+            sum += slots.map(|slot| u64::from(stripe.slot_counts(slot, database).expiring)).sum::<u64>();
+        }
+        sum
+    }
+
     /// Removes a slot's entries from all databases and returns their number.
     ///
     /// Takes time proportional to the slot's size, and releases the lock between steps. The removals are not journaled;

@@ -182,8 +182,15 @@ struct Space {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct SlotState {
-    items: u32,
+    counts: SlotCounts,
     bytes: u64,
+}
+
+/// The number of entries in a slot, and how many of them have an expiry.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SlotCounts {
+    pub items: u32,
+    pub expiring: u32,
 }
 
 /// The location of an entry, as returned by a lookup.
@@ -235,7 +242,7 @@ pub struct Stripe {
     /// Number of entries, and number of entries with an expiry, per database.
     databases: Vec<(u64, u64)>,
     /// Number of entries per slot and database, for databases other than 0.
-    others: BTreeMap<(u16, u16), u32>,
+    others: BTreeMap<(u16, u16), SlotCounts>,
     sweep: Sweep,
     /// A lower bound on the segments' `sweep_at_ms`, so that they are not visited while nothing is due.
     next_sweep_ms: u64,

@@ -503,3 +503,27 @@ fn pipelined_read_waits_for_a_retried_write() {
     assert!(client.reply().starts_with(b"$40\r\n"));
     assert_eq!(client.reply(), b"$3\r\nnew\r\n");
 }
+
+#[test]
+fn info_counts_each_expiring_key_once() {
+    let home = Home::new();
+    let nodes = ["n1", "n2"].map(|name| Node::start(&home, name, &[]));
+    let nodes = formed_of(&home, nodes.into(), "partitions: 16\nreplicas: 1\n");
+    wait_until_healthy(&home, &nodes[0]);
+    let mut client = RespClient::connect(&nodes[0].gateway);
+
+    for database in ["0", "3"] {
+        client.request(&["SELECT", database]);
+        for number in 0..40 {
+            assert_eq!(client.request(&["SET", &format!("key:{number}"), "v"]), "+OK\r\n");
+        }
+        for number in 0..10 {
+            assert_eq!(client.request(&["EXPIRE", &format!("key:{number}"), "1000"]), ":1\r\n");
+        }
+        client.request(&["PERSIST", "key:0"]);
+        client.request(&["DEL", "key:1"]);
+    }
+
+    let info = client.request(&["INFO", "keyspace"]);
+    assert!(info.contains("db0:keys=39,expires=8,") && info.contains("db3:keys=39,expires=8,"), "{info}");
+}

@@ -11,7 +11,7 @@
 pub(crate) mod joined;
 mod persistence;
 
-use super::server::served_keys;
+use super::server::{served_expiring_keys, served_keys};
 use super::{CommandContext, function};
 use dcache_commands::COMMANDS;
 use dcache_protocol::control::Traffic;
@@ -423,8 +423,8 @@ fn keyspace_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
         let inside = context.view.database(database);
         let keys = served_keys(context, inside);
         if keys > 0 {
-            // The engine's count includes replica keys, so cap it at the number of keys that this node serves.
-            let expires = context.node.engine().count_expiring(inside).min(keys);
+            // Clients may write between the two counts.
+            let expires = served_expiring_keys(context, inside).min(keys);
             let ttl = if expires == 0 { 0 } else { ttls.get(&inside).copied().unwrap_or(0) };
             write!(lines.0, "db{database}:keys={keys},expires={expires},avg_ttl={ttl}\r\n")
                 .expect("writing to a String cannot fail");

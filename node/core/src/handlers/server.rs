@@ -37,6 +37,17 @@ pub(super) fn served_keys(context: &CommandContext<'_>, database: u16) -> u64 {
     engine.count_where(database, &|slot| Slot::new(slot).is_some_and(|slot| context.view.is_mine(slot)))
 }
 
+/// Like [`served_keys`], for the keys that have a TTL.
+pub(super) fn served_expiring_keys(context: &CommandContext<'_>, database: u16) -> u64 {
+    let engine = context.node.engine();
+    let held = engine.count_expiring(database);
+    if held == 0 || context.view.owns_everything() {
+        return held;
+    }
+
+    engine.count_expiring_where(database, &|slot| Slot::new(slot).is_some_and(|slot| context.view.is_mine(slot)))
+}
+
 pub fn flushdb(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     check_flush_type(context)?;
     if has_limits(context) {

@@ -116,14 +116,31 @@ impl Stripe {
         stats.bytes += u64::from(bytes);
 
         let state = &mut self.slots[usize::from(slot / self.stride)];
-        state.items += 1;
+        state.counts.items += 1;
         state.bytes += u64::from(bytes) + TABLE_SHARE;
 
-        let counts = at_database(&mut self.databases, database);
-        counts.0 += 1;
-        counts.1 += u64::from(expires_at_ms != NEVER);
+        at_database(&mut self.databases, database).0 += 1;
         if database != 0 {
-            *self.others.entry((slot, database)).or_default() += 1;
+            self.others.entry((slot, database)).or_default().items += 1;
+        }
+        if expires_at_ms != NEVER {
+            self.count_expiry(slot, database, 1);
+        }
+    }
+
+    /// Adds `change` to the number of a slot's entries in `database` that have an expiry.
+    #[inline]
+    fn count_expiry(&mut self, slot: u16, database: u16, change: i32) {
+        let of_database = &mut at_database(&mut self.databases, database).1;
+        *of_database = of_database.wrapping_add_signed(i64::from(change));
+
+        let of_slot = &mut self.slots[usize::from(slot / self.stride)].counts;
+        of_slot.expiring = of_slot.expiring.wrapping_add_signed(change);
+
+        if database != 0
+            && let Some(of_both) = self.others.get_mut(&(slot, database))
+        {
+            of_both.expiring = of_both.expiring.wrapping_add_signed(change);
         }
     }
 
@@ -166,17 +183,18 @@ impl Stripe {
         stats.bytes -= u64::from(length);
 
         let of_slot = &mut self.slots[usize::from(slot / self.stride)];
-        of_slot.items -= 1;
+        of_slot.counts.items -= 1;
         of_slot.bytes -= u64::from(length) + TABLE_SHARE;
 
-        let counts = at_database(&mut self.databases, database);
-        counts.0 -= 1;
-        counts.1 -= u64::from(has_expiry);
+        if has_expiry {
+            self.count_expiry(slot, database, -1);
+        }
+        at_database(&mut self.databases, database).0 -= 1;
         if database != 0
-            && let Some(count) = self.others.get_mut(&(slot, database))
+            && let Some(counts) = self.others.get_mut(&(slot, database))
         {
-            *count -= 1;
-            if *count == 0 {
+            counts.items -= 1;
+            if counts.items == 0 {
                 self.others.remove(&(slot, database));
             }
         }
@@ -561,8 +579,7 @@ impl Stripe {
         let space = self.space(namespace);
         space.stats.stored_bytes = space.stats.stored_bytes + stored - stored_before;
         if new_layout.has_expiry() != had_expiry {
-            let counts = at_database(&mut self.databases, draft.database);
-            counts.1 = counts.1 + u64::from(new_layout.has_expiry()) - u64::from(had_expiry);
+            self.count_expiry(slot, draft.database, if had_expiry { -1 } else { 1 });
         }
 
         found.layout = new_layout;

@@ -175,24 +175,33 @@ impl Stripe {
 
     /// Returns the number of entries in one slot and database.
     pub fn slot_items(&self, slot: u16, database: u16) -> u64 {
-        let others = || self.others.range((slot, 0)..=(slot, u16::MAX));
-        match database {
-            0 if self.others.is_empty() => self.slot_items_of_all(slot),
-            0 => self.slot_items_of_all(slot) - others().map(|(_, count)| u64::from(*count)).sum::<u64>(),
-            _ => self.others.get(&(slot, database)).map_or(0, |count| u64::from(*count)),
+        u64::from(self.slot_counts(slot, database).items)
+    }
+
+    /// Returns the counts of one slot and database.
+    pub fn slot_counts(&self, slot: u16, database: u16) -> SlotCounts {
+        if database != 0 {
+            return self.others.get(&(slot, database)).copied().unwrap_or_default();
         }
+
+        let mut counts = self.slots[usize::from(slot / self.stride)].counts;
+        for (_, other) in self.others.range((slot, 0)..=(slot, u16::MAX)) {
+            counts.items -= other.items;
+            counts.expiring -= other.expiring;
+        }
+        counts
     }
 
     /// Returns the number of entries in one slot, across all databases.
     pub fn slot_items_of_all(&self, slot: u16) -> u64 {
-        u64::from(self.slots[usize::from(slot / self.stride)].items)
+        u64::from(self.slots[usize::from(slot / self.stride)].counts.items)
     }
 
     /// Returns `(slot, items, bytes)` for every non-empty slot.
     pub fn slot_stats(&self) -> impl Iterator<Item = (u16, u64, u64)> {
         let stride = self.stride;
         let offset = self.number as u16;
-        let filled = (0u16..).zip(&self.slots).filter(|(_, slot)| slot.items > 0);
-        filled.map(move |(number, slot)| (number * stride + offset, u64::from(slot.items), slot.bytes))
+        let filled = (0u16..).zip(&self.slots).filter(|(_, slot)| slot.counts.items > 0);
+        filled.map(move |(number, slot)| (number * stride + offset, u64::from(slot.counts.items), slot.bytes))
     }
 }

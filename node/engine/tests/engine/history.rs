@@ -303,6 +303,7 @@ fn compare(engine: &Engine, model: &mut Model) {
             }
         });
         assert_eq!((engine.count(database), engine.count_expiring(database)), (keys.len() as u64, expiring));
+        assert_eq!(engine.count_expiring_where(database, &|_| true), expiring);
         match engine.random_key(database, 12345, 0) {
             Some(key) => assert!(keys.contains(&key)),
             None => assert!(keys.is_empty()),
