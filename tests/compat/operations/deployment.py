@@ -193,11 +193,12 @@ class Deployment:
 
         def is_idle():
             info.update(self.server.info())
-            is_rewriting = "1" in (info["aof_rewrite_in_progress"], info["aof_rewrite_scheduled"])
+            if "1" in (info["rdb_bgsave_in_progress"], info["aof_rewrite_in_progress"]):
+                return False
 
-            # A log that cannot begin is retried until the disk has room. Meanwhile, writes are refused.
-            is_log_stuck = self.disk.is_full and info["aof_last_bgrewrite_status"] == info["aof_last_write_status"] == "err"
-            return info["rdb_bgsave_in_progress"] == "0" and (is_log_stuck or not is_rewriting)
+            # The retry of a failed rewrite stays scheduled until the disk has room.
+            awaits_room = self.disk.is_full and info["aof_last_bgrewrite_status"] == "err"
+            return info["aof_rewrite_scheduled"] == "0" or awaits_room
 
         wait_until(is_idle, "background saves and rewrites to end")
         return info

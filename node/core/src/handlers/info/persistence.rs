@@ -30,11 +30,14 @@ pub(super) fn persistence_section(context: &CommandContext<'_>, lines: &mut Info
     lines.add("rdb_current_bgsave_time_sec", running(&state.saves));
     lines.add("rdb_saves", state.saves.count);
 
-    let is_log_due = log.is_on() && (state.is_rewrite_requested || log.is_starting() || log.has_uncovered_keys());
-    let is_requested = is_log_due || state.is_checkpoint_requested;
+    let lacks_log = log.is_on() && (log.is_starting() || log.has_uncovered_keys());
+    let is_requested = (log.is_on() && state.is_rewrite_requested) || state.is_checkpoint_requested;
+    let is_running = state.rewrites.running_since.is_some();
+    let awaits_retry = lacks_log && state.rewrites.has_failed && !is_requested && !is_running;
+
     lines.add("aof_enabled", u8::from(log.is_on()));
-    lines.add("aof_rewrite_in_progress", u8::from(is_requested || state.rewrites.running_since.is_some()));
-    lines.add("aof_rewrite_scheduled", 0);
+    lines.add("aof_rewrite_in_progress", u8::from((lacks_log || is_requested || is_running) && !awaits_retry));
+    lines.add("aof_rewrite_scheduled", u8::from(awaits_retry));
     lines.add("aof_last_rewrite_time_sec", seconds(state.rewrites.last_duration));
     lines.add("aof_current_rewrite_time_sec", running(&state.rewrites));
     lines.add("aof_last_bgrewrite_status", status(state.rewrites.has_failed));
