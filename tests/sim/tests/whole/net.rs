@@ -71,6 +71,8 @@ pub struct Net {
     pub slow: Cell<Duration>,
     /// The time until which each node is paused.
     pub paused_until: Vec<Cell<Duration>>,
+    /// The length of the latest pause that an incident has caused.
+    pub last_pause: Cell<Duration>,
     /// The time until which each node's forwarded requests are delayed. Its replies use other connections.
     pub congested_until: Vec<Cell<Duration>>,
     /// The sender and the receiver of the next request that is delayed, and its delay.
@@ -86,6 +88,7 @@ impl Net {
             slow: Cell::new(MS * 20),
             congested_until: (0..nodes).map(|_| Cell::default()).collect(),
             late_request: Cell::default(),
+            last_pause: Cell::default(),
             paused_until: (0..nodes).map(|_| Cell::default()).collect(),
         }
     }

@@ -495,6 +495,7 @@ impl Driver {
             Outcome::Refused(_) => ("refused", self.causes.is_interrupted()),
             // A script that flushes runs without undo data, so a lack of memory leaves its outcome open.
             Outcome::Unknown if has_limit && unit.flushes() => ("unknown", true),
+            Outcome::Unknown if unit.flushes() && self.causes.is_only_stalled(&self.world) => ("unknown", false),
             Outcome::Unknown => ("unknown", self.causes.is_interrupted()),
         };
         if !has_cause && let Outcome::Replied(reply) = outcome {

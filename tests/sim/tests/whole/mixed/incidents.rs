@@ -146,6 +146,7 @@ impl Incident {
             }
             Incident::Pause(node) => {
                 world.net.paused_until[node].set(now() + downtime);
+                world.net.last_pause.set(downtime);
                 sleep(downtime).await;
             }
             Incident::Isolation(node, lasts) => cut(world, |from, to| from == node || to == node, lasts).await,

@@ -59,6 +59,14 @@ impl Causes {
         self.incidents.iter().any(|incident| incident.interrupts())
     }
 
+    /// Returns whether the only interruption is a pause that is too short for the node to count as failed.
+    pub fn is_only_stalled(&self, world: &World) -> bool {
+        let interruptions = Vec::from_iter(self.incidents.iter().filter(|incident| incident.interrupts()));
+
+        matches!(interruptions[..], [Incident::Pause(_)])
+            && world.net.last_pause.get() < world.setting.failure_timeout.worker_stall()
+    }
+
     pub fn spec(&self, key: usize) -> &NamespaceSpec {
         &self.specs[key]
     }
