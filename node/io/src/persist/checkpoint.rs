@@ -415,7 +415,9 @@ impl<'a> Checkpoint<'a> {
         }
 
         match (next, &mut manifest.log) {
-            (Some(next), _) => manifest.set_log(Some(next)),
+            (Some(next), _) => {
+                manifest.set_log(Some(Chain { has_failed_sync: self.store.has_failed_sync(next.id), ..next }));
+            }
             (None, Some(chain)) if chain.id == first.chain => chain.synced = chain.synced.max(synced),
             (None, _) if is_broken(Rule::SavesAreAtomic) => {}
             (None, _) => return Err(interrupted("the write log was interrupted".into())),
@@ -566,8 +568,35 @@ pub(super) fn interrupted(why: String) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::persist::fixture::{execute, serve, start_with};
+    use crate::persist::fixture::{execute, serve, start_on, start_with};
+    use dcache_fixture::disk::FlakyDisk;
     use dcache_protocol::Consistency;
+    use std::sync::Arc;
+
+    #[test]
+    fn rotation_keeps_the_record_of_a_failed_sync() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let disk = Arc::new(FlakyDisk::default());
+        let (store, metadata) = start_on(Some(disk.clone()), dir.path(), 1, Persist::Log, Consistency::Eventual);
+        serve(&store, &metadata, "PING\r\n");
+
+        let rules = store.rules(&metadata).expect("keys are persisted");
+        let mut written = store.writing.lock();
+        let checkpoint =
+            Checkpoint::begin(&store, (&metadata, &rules), &mut written, Kind::Rotation, None).expect("begun");
+        let first = checkpoint.first.expect("a rotation has a segment");
+        let synced = store.flush_chain(first.chain, false).expect("synced");
+        let next = checkpoint.chain(first, synced);
+
+        execute(&store, "SET unsynced 1\r\n");
+        store.append_to_log();
+        disk.fails_next_sync.store(true, Relaxed);
+        store.sync_log();
+
+        let moved = store.dir.update(|manifest, outdated| checkpoint.move_log(manifest, outdated, Some(next), synced));
+        moved.expect("the log is moved");
+        assert!(store.dir.manifest(|manifest| manifest.log.as_ref().is_some_and(|chain| chain.has_failed_sync)));
+    }
 
     #[test]
     fn database_flush_starts_a_save() {

@@ -49,6 +49,8 @@ pub(super) struct LogWriter {
     /// LOCK: held during a sync; taken before `tail`.
     syncing: Mutex<()>,
     is_live: AtomicBool,
+    /// The latest chain whose sync has failed.
+    failed_chain: Mutex<Option<u64>>,
     /// Monotonic time of the last sync.
     synced_at: Mutex<Duration>,
     pub limit: LogLimit,
@@ -272,6 +274,9 @@ impl Store {
 
     /// Records that the chain `id` is durable only up to `synced`, so that a restart can do without the rest.
     fn record_failed_sync(&self, id: u64, synced: u64) {
+        // A checkpoint may be about to list the chain.
+        *self.log.failed_chain.lock() = Some(id);
+
         self.dir.update(|manifest, _| {
             if let Some(chain) = manifest.log.as_mut().filter(|chain| chain.id == id) {
                 chain.synced = chain.synced.max(synced);
@@ -281,6 +286,10 @@ impl Store {
 
         // The `disk` thread repeats a failed commit, and reports it.
         let _ = self.dir.commit();
+    }
+
+    pub(super) fn has_failed_sync(&self, chain: u64) -> bool {
+        *self.log.failed_chain.lock() == Some(chain)
     }
 
     fn report_log_failure(&self, error: &io::Error) {
