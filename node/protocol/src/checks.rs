@@ -325,7 +325,7 @@ pub const CHECKS: &[Check] = &[
         id: "DISK-02",
         level: Warning,
         finds: "keys cannot be written to disk or read from it",
-        why: "the node would restart without them",
+        why: "while that lasts, the node would restart without them",
         runbook: "`dcache node show NODE` and `dcache node logs NODE` give the reason. Check the disk, its \
                   permissions and `--persist-key`.",
     },

@@ -196,13 +196,18 @@ fn bloated(report: &NodeReport) -> Option<Finding> {
 }
 
 fn unwritten(report: &NodeReport) -> Option<Finding> {
+    let name = &report.name;
+    let hint = "see the node's log for each error, and dcache help persistence";
+
+    let save = report.jobs.iter().find(|job| job.name == Job::Persist.name());
+    if let Some(why) = save.and_then(|job| job.error.as_ref()) {
+        return Some(finding("DISK-02", Some(name), format!("{name} cannot write to its disk: {why}"), hint));
+    }
+
     let errors = report.disk.as_ref().map(|disk| disk.errors).filter(|errors| *errors > 0)?;
-    Some(finding(
-        "DISK-02",
-        Some(&report.name),
-        format!("{}: {errors} attempts to write or read its persisted files have failed", report.name),
-        "see the node's log for each error, and dcache help persistence",
-    ))
+    let message =
+        format!("{name} has had {} since its start, but no save is failing now", counted(errors, "disk error"));
+    Some(Finding { level: Severity::Info, ..finding("DISK-02", Some(name), message, hint) })
 }
 
 fn slow(nodes: &[NodeStatus], node: &NodeStatus, report: &NodeReport) -> Option<Finding> {

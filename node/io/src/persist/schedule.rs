@@ -136,7 +136,10 @@ impl Store {
             return;
         }
 
-        if !rules.is_some_and(|rules| rules.survives_crash) {
+        // The recorder has logged this failure, and retries.
+        if let Err(error) = self.invalidations.check() {
+            self.core.jobs().record(Job::Persist, self.unix_ms(), Err(error.to_string()));
+        } else if !rules.is_some_and(|rules| rules.survives_crash) {
             self.core.jobs().remove(Job::Persist);
         } else if written.abandoned.is_empty() {
             self.core.jobs().record(Job::Persist, self.unix_ms(), Ok(()));

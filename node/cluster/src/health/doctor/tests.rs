@@ -2,7 +2,7 @@
 
 use super::*;
 use dcache_protocol::checks::CHECKS;
-use dcache_protocol::control::{DiskStats, HostStats, Latency, LinkLag, ReplicationStats, Window};
+use dcache_protocol::control::{DiskStats, HostStats, JobStatus, Latency, LinkLag, ReplicationStats, Window};
 use dcache_protocol::misses::Fraction;
 use dcache_protocol::usage::{StoredKey, UsageBy, UsageRow};
 use dcache_protocol::{Epoch, NodeId};
@@ -132,7 +132,7 @@ fn lost_partitions_are_reported_for_a_day() {
 #[test]
 fn failing_background_job_is_reported() {
     let (name, error) = (Job::PeerCertificate.name().into(), Some("read-only file system".into()));
-    let job = dcache_protocol::control::JobStatus { name, last_success_unix_ms: None, error };
+    let job = JobStatus { name, last_success_unix_ms: None, error };
     assert_eq!(found(|reports, _, _, _| reports[0].jobs.push(job)), ["JOB-01"]);
 }
 
@@ -186,4 +186,18 @@ fn idle_node_is_reported_after_failback_period() {
     assert_eq!(found([0, 390, 634], 61_000), [("n1".to_string(), 341)]);
     assert_eq!(found([0, 390, 634], 5_000), []);
     assert_eq!(found([200, 390, 434], 61_000), []);
+}
+
+#[test]
+fn disk_error_warns_only_while_saves_fail() {
+    let level = |error: Option<&str>| {
+        let error = error.map(str::to_owned);
+        let job = JobStatus { name: Job::Persist.name().into(), last_success_unix_ms: None, error };
+        let disk = Some(DiskStats { errors: 3, ..DiskStats::default() });
+
+        unwritten(&NodeReport { disk, jobs: vec![job], ..report("n1") }).map(|finding| finding.level)
+    };
+
+    assert_eq!(level(Some("no space left")), Some(Severity::Warning));
+    assert_eq!(level(None), Some(Severity::Info));
 }
