@@ -1,6 +1,7 @@
 //! Checks of the free disk space, which keep a reserve for the metadata log.
 
 use dcache_base::disk::{Disk, LocalDisk};
+use dcache_protocol::size::format_size;
 use std::io;
 use std::path::Path;
 
@@ -31,13 +32,8 @@ pub(crate) fn require_free_space(disk: &dyn Disk, dir: &Path, bytes: u64, reserv
         return Ok(());
     }
 
-    let mib = |bytes: u64| bytes >> 20;
-    let why = format!(
-        "not enough disk space: {} MiB free, {} MiB needed, including a reserve of {} MiB",
-        mib(free),
-        mib(bytes + reserve),
-        mib(reserve)
-    );
+    let [free, needed, reserve] = [free, bytes + reserve, reserve].map(format_size);
+    let why = format!("not enough disk space: {free} free, {needed} needed, including a reserve of {reserve}");
     Err(io::Error::new(io::ErrorKind::StorageFull, why))
 }
 

@@ -53,13 +53,22 @@ impl SharedIdentity {
         *saved = state;
         Ok(())
     }
+
+    fn cannot_write(&self, error: &io::Error) -> ApiError {
+        let dir = self.lock().dir.clone();
+
+        ApiError {
+            hints: vec!["check the free space and the permissions of that directory, and try again".into()],
+            ..internal(format!("cannot write node.json in {}: {error}", dir.display()))
+        }
+    }
 }
 
 impl Cluster {
     /// Writes `node.json` and waits until it is on disk.
     pub(crate) async fn save_identity(&self) -> Result<(), ApiError> {
         let file = self.identity.clone();
-        self.unblock(move || file.save()).await?.map_err(cannot_write)
+        self.unblock(move || file.save().map_err(|error| file.cannot_write(&error))).await?
     }
 
     /// Runs `work`, which may wait for the data directory's disk, on a blocking thread.
@@ -113,7 +122,7 @@ impl Cluster {
             let known = self.known();
             self.identity.lock().state.known = known;
         }
-        let result = self.identity.save().map_err(|error| cannot_write(error).message);
+        let result = self.identity.save().map_err(|error| self.identity.cannot_write(&error).message);
         if self.shared.core.jobs().record(Job::NodeFile, process::unix_ms(), result.clone()) {
             tracing::warn!("{}; the next start may need --join", result.err().unwrap_or_default());
         }
@@ -134,7 +143,8 @@ impl Cluster {
                 let before = file.lock().state.set_standalone(metadata.clone());
                 if let Err(error) = file.save() {
                     file.lock().state.standalone = before;
-                    return Err(cannot_write(error));
+                    let failure = file.cannot_write(&error);
+                    return Err(ApiError { message: format!("nothing was changed: {}", failure.message), ..failure });
                 }
 
                 let metadata = Arc::new(metadata);
@@ -161,8 +171,4 @@ pub async fn run(cluster: Arc<Cluster>) {
         let _ = round.await;
         tokio::time::sleep(SAVE_INTERVAL).await;
     }
-}
-
-fn cannot_write(error: io::Error) -> ApiError {
-    internal(format!("cannot write node.json: {error}"))
 }
