@@ -247,14 +247,15 @@ impl Store {
             self.core.replication().disk_writes.set_optional(self.has_nothing_to_reload(metadata));
         }
 
-        let follow = || self.follow_persistence(metadata, || self.load_and_save(metadata));
-        let command = self.is_registered(metadata).then(follow).flatten();
+        let command = if self.is_registered(metadata) { self.load_and_save(metadata) } else { None };
 
         self.sweep();
         command
     }
 
     fn load_and_save(&self, metadata: &Metadata) -> Option<Command> {
+        self.follow_persistence(metadata);
+
         if let Err(error) = self.follow_metadata(metadata) {
             self.core.jobs().record(Job::Persist, self.unix_ms(), Err(error.to_string()));
             return None;

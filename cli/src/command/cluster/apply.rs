@@ -7,7 +7,7 @@ mod documents;
 mod kinds;
 
 use super::layout::require_level;
-use super::namespace::change::await_persistence;
+use super::namespace::persistence::await_persistence;
 use crate::args::apply::Apply;
 use dcache_app::confirm::Danger;
 use dcache_app::error::Result;
@@ -47,6 +47,10 @@ pub async fn run(app: &App, args: &Apply) -> Result<Exit> {
         .map(|action| result.changes.iter().filter(|change| change.action == action).count());
     let summary = format!("{created} to create, {updated} to update, {deleted} to delete");
     if result.changes.is_empty() {
+        // An earlier run may have stored settings that are not in effect yet.
+        if !args.trial.dry_run {
+            await_persistence(app, &control, false).await?;
+        }
         app.out.status("the cluster is up to date; nothing to do");
     } else if args.trial.dry_run {
         app.out.status(&format!("{summary}; no changes made"));
@@ -61,13 +65,13 @@ pub async fn run(app: &App, args: &Apply) -> Result<Exit> {
         let accept_loss = result.losses.iter().map(|loss| loss.protection).collect();
         let confirmed = ApplyRequest { dry_run: false, plan: Some(result.plan), accept_loss, ..request };
         let done = control.apply(&confirmed).await?;
-        for remark in &done.remarks {
-            if !result.remarks.contains(remark) {
-                warn(remark);
-            }
+        let new_remarks = Vec::from_iter(done.remarks.iter().filter(|remark| !result.remarks.contains(remark)));
+        for remark in &new_remarks {
+            warn(remark);
         }
 
-        await_persistence(app, &control).await?;
+        // The node has waited for the disks too, and has added a remark if they were late.
+        await_persistence(app, &control, !new_remarks.is_empty()).await?;
         app.out
             .status(&format!("{} {created} created, {updated} updated, {deleted} deleted", paint(Style::Green, "✔")));
         result = ApplyResult { risks: result.risks, ..done };

@@ -2,6 +2,7 @@
 
 pub(super) mod change;
 mod flags;
+pub(super) mod persistence;
 
 use crate::args::namespace::NamespaceVerb;
 use change::{delete, edit, set};

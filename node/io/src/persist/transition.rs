@@ -15,9 +15,18 @@ use std::sync::atomic::Ordering::Relaxed;
 /// The latest change of persistence that the disk thread has seen.
 #[derive(Debug, Default)]
 pub(super) struct Transition {
-    /// The settings, or `None` until the thread's first iteration has ended.
+    /// The settings, or `None` before the thread's first iteration.
     target: Option<Persistence>,
-    is_pending: bool,
+    progress: Progress,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Progress {
+    /// The process has yet to save what is due. A change may have preceded its start.
+    #[default]
+    Starting,
+    Pending,
+    Done,
 }
 
 impl Store {
@@ -25,7 +34,7 @@ impl Store {
     pub fn is_change_pending(&self) -> bool {
         let current = self.core.view().metadata.persistence();
         let transition = self.transition.lock();
-        let is_pending = transition.is_pending || transition.target.as_ref() != Some(&current);
+        let is_pending = transition.progress != Progress::Done || transition.target.as_ref() != Some(&current);
 
         let log = self.write_log();
         let awaits_log = log.is_on() && !log.is_failing() && !self.is_log_complete();
@@ -33,43 +42,41 @@ impl Store {
         (is_pending || awaits_log) && !is_broken(Rule::ChangesAwaitTheDisk)
     }
 
-    /// Runs an `iteration` of the disk thread, after beginning a transition if `metadata` has changed the persistence.
-    pub(super) fn follow_persistence<T>(&self, metadata: &Metadata, iteration: impl FnOnce() -> T) -> T {
+    /// Begins a transition if `metadata` has changed the persistence.
+    pub(super) fn follow_persistence(&self, metadata: &Metadata) {
         let target = metadata.persistence();
 
         let mut transition = self.transition.lock();
-        let has_changed = transition.target.as_ref().is_some_and(|before| *before != target);
-        if has_changed {
-            *transition = Transition { target: Some(target.clone()), is_pending: true };
+        if *transition.target.get_or_insert_with(|| target.clone()) == target {
+            return;
         }
+        *transition = Transition { target: Some(target), progress: Progress::Pending };
         drop(transition);
 
         // An earlier failure says nothing about the new settings.
-        if has_changed {
-            self.core.jobs().remove(Job::Persist);
-            self.writing.lock().retry_soon();
-        }
-
-        // The node reports a pending change until its first iteration has ended, because one may have preceded it.
-        let result = iteration();
-        self.transition.lock().target.get_or_insert(target);
-        result
+        self.core.jobs().remove(Job::Persist);
+        self.writing.lock().retry_soon();
     }
 
     /// Ends the transition if the manifest, which has just been committed, follows `rules`.
     pub(super) fn end_transition(&self, metadata: &Metadata, rules: Option<&DiskRules>) -> io::Result<()> {
-        if !self.transition.lock().is_pending || self.unreadable().is_some() {
+        let progress = self.transition.lock().progress;
+        if progress == Progress::Done || self.unreadable().is_some() {
             return Ok(());
         }
 
-        let is_done = match rules {
-            Some(rules) => self.has_saved_all(metadata, rules),
-            None => self.dir.is_empty() || self.is_load_only.load(Relaxed),
-        };
-        if is_done {
+        if progress == Progress::Pending {
+            let is_done = match rules {
+                Some(rules) => self.has_saved_all(metadata, rules),
+                None => self.dir.is_empty() || self.is_load_only.load(Relaxed),
+            };
+            if !is_done {
+                return Ok(());
+            }
             self.dir.collect_garbage()?;
-            self.transition.lock().is_pending = false;
         }
+
+        self.transition.lock().progress = Progress::Done;
         Ok(())
     }
 
@@ -85,5 +92,31 @@ impl Store {
             && (self.is_log_complete() || !metadata.has_write_log());
 
         has_right_log && self.core.replicator().savable().iter().all(is_saved)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::persist::fixture::{serve, start_on};
+    use dcache_fixture::disk::FlakyDisk;
+    use dcache_protocol::{Consistency, Persist};
+    use std::sync::Arc;
+
+    #[test]
+    fn start_is_pending_until_a_save_succeeds() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let disk = Arc::new(FlakyDisk::default());
+        let (store, metadata) = start_on(Some(disk.clone()), dir.path(), 1, Persist::Log, Consistency::Eventual);
+
+        disk.fails_directory_syncs.store(true, Relaxed);
+        serve(&store, &metadata, "PING\r\n");
+        store.step(&store.core.view().metadata);
+        assert!(store.is_change_pending());
+
+        disk.fails_directory_syncs.store(false, Relaxed);
+        store.writing.lock().retry_soon();
+        store.step(&store.core.view().metadata);
+        assert!(!store.is_change_pending());
     }
 }

@@ -51,8 +51,17 @@ fn change_fails_if_the_keys_cannot_be_saved() {
     assert_eq!(outcome.code, 9, "{outcome:?}");
     assert!(format!("{outcome:?}").contains("n1: the manifest"), "{outcome:?}");
 
+    let file = home.file("off.yaml", "apiVersion: dcache/v1\nkind: Namespace\nname: default\npersist: off\n");
+    for _ in 0..2 {
+        let outcome = nodes[0].run(&home, &["apply", "-f", file.to_str().unwrap(), "--yes"]);
+        assert_eq!(outcome.code, 9, "{outcome:?}");
+    }
+
     std::fs::remove_dir(&manifest).unwrap();
     wait_until("the change takes effect", || (set_persist(&home, &nodes[0], "off").code == 0).then_some(()));
+    let report = String::from_utf8(nodes[0].run(&home, &["doctor"]).stdout).unwrap();
+    assert!(!report.contains("cannot write to its disk"), "{report}");
+
     kill(&mut nodes);
     assert!(files(&home, "n1").is_empty());
 }

@@ -4,6 +4,7 @@
 //! would lose a protection. If it refuses for that reason, the CLI asks the operator and repeats the request.
 
 use super::flags::{self, differences};
+use super::persistence::await_persistence;
 use super::{count_keys, find};
 use crate::args::namespace::NamespaceSet;
 use crate::command::cluster::layout::require_level;
@@ -12,20 +13,18 @@ use dcache_app::App;
 use dcache_app::confirm::Danger;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
-use dcache_app::output::{LiveLine, Style, clean, paint};
+use dcache_app::output::{Style, clean, paint};
 use dcache_client::{Control, Error};
+use dcache_protocol::LEVEL;
 use dcache_protocol::apply::ApplyRequest;
-use dcache_protocol::control::{ClusterStatus, ErrorCode, Job, NamespaceStatus, NodeReport};
+use dcache_protocol::control::{ClusterStatus, ErrorCode, NamespaceStatus};
 use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::namespace::{
-    ClusterShape, DEFAULT, NamespaceChange, NamespaceDeclaration, NamespaceSpecs, Pinning, Protection, merge,
+    ClusterShape, DEFAULT, NamespaceChange, NamespaceDeclaration, NamespaceSpec, NamespaceSpecs, Pinning, Protection,
+    merge,
 };
 use dcache_protocol::size::format_size;
 use dcache_protocol::text::counted;
-use dcache_protocol::{LEVEL, NodeState};
-use std::time::Duration;
-
-const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The namespaces before and after a change.
 struct Preview {
@@ -134,7 +133,7 @@ pub async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) 
     app.confirm(&question, Danger::Moderate, &app.target()?)?;
 
     let status = preview.send(app, name, &[], async |accepted| control.delete_namespace(name, accepted).await).await?;
-    await_persistence(app, control).await?;
+    await_persistence(app, control, preview.changes_persistence()).await?;
     app.out.status(&format!("{} namespace {} deleted", paint(Style::Green, "✔"), clean(name)));
     if app.out.is_machine() {
         app.out.object("Namespace", &status)?;
@@ -167,7 +166,7 @@ async fn carry_out(
 
     let request = async |accepted: &[Protection]| control.set_namespace(declaration, accepted).await;
     let status = preview.send(app, name, accepted, request).await?;
-    await_persistence(app, control).await?;
+    await_persistence(app, control, preview.changes_persistence()).await?;
 
     if !differences.is_empty() {
         app.out.status(&format!("{} {name}: {differences}", paint(Style::Green, "✔")));
@@ -206,6 +205,12 @@ impl Preview {
         let pinning = |specs: &NamespaceSpecs| Pinning::new(specs.values(), &Default::default());
 
         pinning(&self.before) != pinning(&self.after)
+    }
+
+    fn changes_persistence(&self) -> bool {
+        let persistence = |spec: &NamespaceSpec| (spec.persist, spec.replicas);
+
+        self.change().transitions().iter().any(|keys| persistence(keys.from) != persistence(keys.to))
     }
 
     fn differences(&self, name: &str) -> Vec<String> {
@@ -267,59 +272,6 @@ impl Preview {
         let accepted: Vec<Protection> = losses.iter().map(|loss| loss.protection).collect();
         Ok(request(&accepted).await?)
     }
-}
-
-/// Waits until every node's disk follows the namespaces' persistence. Fails if some cannot.
-pub async fn await_persistence(app: &App, control: &Control) -> Result<()> {
-    let line = LiveLine::start(&app.out);
-    let mut first_epoch = None;
-
-    let failures = loop {
-        let status = match control.cluster().await {
-            // The change may have revoked the caller's access. The node has then warned of any delay.
-            Err(Error::Api(error)) if matches!(error.code, ErrorCode::Unauthenticated | ErrorCode::Forbidden) => {
-                break Vec::new();
-            }
-            result => result?,
-        };
-
-        let epoch = *first_epoch.get_or_insert(status.epoch);
-        let is_pending = |report: &NodeReport| report.epoch < epoch || report.disk.iter().any(|disk| disk.pending);
-
-        let running = status.nodes.iter().filter(|node| node.state == NodeState::Up);
-        let pending = running.filter_map(|node| Some((&node.name, node.report.as_ref().filter(|it| is_pending(it))?)));
-
-        let mut saving = Vec::new();
-        let mut failures = Vec::new();
-        for (name, report) in pending {
-            match disk_failure(report) {
-                Some(why) => failures.push(format!("{name}: {why}")),
-                None => saving.push(name.as_str()),
-            }
-        }
-        if saving.is_empty() {
-            break failures;
-        }
-
-        line.show(format!("waiting for the checkpoint of {}", clean(&saving.join(", "))));
-        tokio::time::sleep(CHECKPOINT_POLL_INTERVAL).await;
-    };
-    line.finish();
-
-    if failures.is_empty() {
-        return Ok(());
-    }
-    Err(CliError::new(Exit::Partial, "the settings are stored, but persistence is not in effect on every node")
-        .why(clean(&failures.join("; ")))
-        .hint("fix the cause; the nodes retry, and dcache doctor shows when they have succeeded"))
-}
-
-/// Returns the reason why a node cannot write to its disk, if it cannot.
-fn disk_failure(report: &NodeReport) -> Option<&str> {
-    let disk = report.disk.as_ref()?;
-    let save = report.jobs.iter().find(|job| job.name == Job::Persist.name());
-
-    disk.locked.as_deref().or(disk.log_failure.as_deref()).or_else(|| save?.error.as_deref())
 }
 
 fn warn(app: &App, warning: &str) {
