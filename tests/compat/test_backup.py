@@ -2,14 +2,13 @@
 
 import json
 import random
-import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from dcache_support import Cluster, Node, Process, Redis, wait_until
+from dcache_support import Cluster, Node, Redis, S3Server, wait_until
 from programs import run
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -28,26 +27,8 @@ def weed(install):
 @pytest.fixture
 def s3(weed, private_network, tmp_path):
     """The environment of a client of an S3 server that has the bucket `backups`."""
-    identity = {"name": "test", "credentials": [{"accessKey": "access", "secretKey": "secret"}], "actions": ["Admin"]}
-    (tmp_path / "s3.json").write_text(json.dumps({"identities": [identity]}))
-    (tmp_path / "s3").mkdir()
-
-    options = ["-ip=127.0.0.1", "-master.telemetry=false", "-master.volumeSizeLimitMB=256", "-volume.max=50", "-s3"]
-    with Process([weed, "server", f"-dir={tmp_path}/s3", f"-s3.config={tmp_path}/s3.json", *options]):
-        create = ["curl", "--fail", "--silent", "--aws-sigv4", "aws:amz:us-east-1:s3", "--user", "access:secret", "-XPUT"]
-        empty = "x-amz-content-sha256: UNSIGNED-PAYLOAD"
-        wait_until(
-            lambda: subprocess.run([*create, "-H", empty, "http://127.0.0.1:8333/backups"], check=False).returncode == 0,
-            "the bucket",
-            120,
-        )
-
-        yield {
-            "AWS_ENDPOINT_URL": "http://127.0.0.1:8333",
-            "AWS_ACCESS_KEY_ID": "access",
-            "AWS_SECRET_ACCESS_KEY": "secret",
-            "AWS_EC2_METADATA_DISABLED": "true",
-        }
+    with S3Server(weed, tmp_path) as server:
+        yield server.client_variables
 
 
 def fill(node, pages=2000, page_bytes=100):

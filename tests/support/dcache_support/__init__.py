@@ -16,6 +16,7 @@ from .cluster import Cluster
 from .local import LocalCluster
 from .ports import free_port
 from .process import Process, ProcessExited
+from .s3 import S3Server
 from .servers import Memcached, Node, Redis, Server
 from .tls import Certificate
 from .usage import cpu_seconds, peak_resident_bytes, reset_peak, resident_bytes
@@ -35,6 +36,7 @@ __all__ = [
     "Push",
     "Redis",
     "ReplyError",
+    "S3Server",
     "Server",
     "connect",
     "cpu_seconds",
