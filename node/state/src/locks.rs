@@ -243,8 +243,8 @@ impl Locks {
         self.counts.may_be_used() && self.counts.is_used(slot)
     }
 
-    /// Returns the first slot from `start` on that may hold changes which can still be undone. Until the calling thread
-    /// withdraws its announcement, no earlier slot gets any.
+    /// Returns the first slot from `start` on that may hold changes which can still be undone, or a value that a waiter
+    /// is about to take. Until the calling thread withdraws its announcement, no earlier slot gets any.
     pub fn first_tentative(&self, start: u16) -> Option<u16> {
         if !self.counts.may_be_used() {
             return None;

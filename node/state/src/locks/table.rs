@@ -191,12 +191,12 @@ impl Table {
         claim.defers_writes = defers_writes;
     }
 
-    /// Returns whether a holder of `slot` may have made changes that it can still undo.
+    /// Returns whether a holder of `slot` may have made changes that it can still undo, or keeps a value for a waiter.
     pub fn is_tentative(&self, slot: u16) -> bool {
         let held = self.queue(slot).iter().take_while(|entry| entry.stage == Stage::Held);
         let mut writers = held.filter(|entry| !entry.lock.is_shared).map(|entry| &self.claims[entry.claim as usize]);
 
-        writers.any(|claim| !claim.defers_writes && claim.holder != Holder::Turn)
+        writers.any(|claim| !claim.defers_writes)
     }
 
     /// Returns whether a command with `lock` may run now, on a thread that acts for claim `id`.

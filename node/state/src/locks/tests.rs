@@ -38,6 +38,14 @@ fn lock_excludes_only_conflicting_commands() {
 }
 
 #[test]
+fn key_that_is_kept_for_a_waiter_is_tentative() {
+    let locks = locks();
+    let _turn = queued(&locks, Holder::Turn, &[write(7, 1)]);
+
+    assert_eq!(locks.first_tentative(0), Some(7));
+}
+
+#[test]
 fn whole_claim_acts_like_locks_on_every_slot() {
     let locks = locks();
     for is_shared in [false, true] {
