@@ -369,6 +369,7 @@ impl Node {
             let now = self.now();
             self.invalidator().maintain_invalidations(now);
             self.flush_when_due(worker);
+            self.extend_allowances(now);
             self.replicator().expire_frozen();
             self.replication().write_log.check_progress(now);
             self.lease.check_clocks(&self.time);

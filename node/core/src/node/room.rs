@@ -6,13 +6,13 @@
 
 use super::Node;
 use dcache_engine::{EntrySize, Kind};
-use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::size::format_size;
+use dcache_protocol::{NodeId, Slot};
 use dcache_state::view::View;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -21,10 +21,11 @@ use std::time::Duration;
 /// Approximate size of a part. A value up to this size moves whole.
 const PART_BYTES: usize = 256 << 10;
 
-/// An allowance lasts for this time, and for a millisecond per `BYTES_PER_MS` that move. It ends by itself, because
-/// the coordinator may fail.
-const ALLOWANCE_DURATION: Duration = Duration::from_secs(5);
+/// A move is expected to take a millisecond per this many bytes. After that, the node checks whether it has ended.
 const BYTES_PER_MS: u64 = 4 << 10;
+
+/// Time by which an allowance outlasts its move, so that the memory monitor can release the undo data's heap blocks.
+const ALLOWANCE_MARGIN: Duration = Duration::from_secs(5);
 
 /// An allowance leaves 1/`OVERHEAD_SHARE` of the node's limit of the machine's memory to buffers and code.
 const OVERHEAD_SHARE: u64 = 4;
@@ -78,8 +79,18 @@ impl<'a> Shipment<'a> {
 #[derive(Debug)]
 pub(super) struct Room {
     part_bytes: AtomicUsize,
-    /// The end and the size of each allowance.
-    allowances: Mutex<Vec<(Duration, u64)>>,
+    allowances: Mutex<Vec<Allowance>>,
+}
+
+/// Memory beyond the limit for one shipment. It ends by itself, because the coordinator may fail.
+#[derive(Clone, Copy, Debug)]
+struct Allowance {
+    bytes: u64,
+    /// The slots of the source and the target.
+    slots: [Slot; 2],
+    /// The latest time at which the move is known or expected to be in progress.
+    moves_until: Duration,
+    has_moved: bool,
 }
 
 impl Default for Room {
@@ -103,8 +114,31 @@ impl Node {
     /// Returns the bytes by which the undo data of moving values may exceed the memory limit at present.
     pub fn allowance_bytes(&self) -> u64 {
         let mut allowances = self.room.allowances.lock();
-        allowances.retain(|(until, _)| self.now() < *until);
-        allowances.iter().map(|(_, bytes)| bytes).sum()
+        allowances.retain(|allowance| self.now() < allowance.moves_until + ALLOWANCE_MARGIN);
+        allowances.iter().map(|allowance| allowance.bytes).sum()
+    }
+
+    /// Extends the allowances of the moves that take longer than expected. A slow move would otherwise evict other keys.
+    pub(super) fn extend_allowances(&self, now: Duration) {
+        let is_overdue = |allowance: &Allowance| !allowance.has_moved && allowance.moves_until <= now;
+        let overdue = Vec::from_iter(self.room.allowances.lock().iter().copied().filter(is_overdue));
+
+        for Allowance { slots, .. } in overdue {
+            // LOCK: this takes the lock of a partition, and therefore runs outside that of the allowances.
+            let is_moving = slots.into_iter().any(|slot| self.has_open_round_in(slot));
+
+            for allowance in self.room.allowances.lock().iter_mut().filter(|it| is_overdue(it) && it.slots == slots) {
+                match is_moving {
+                    true => allowance.moves_until = now,
+                    false => allowance.has_moved = true,
+                }
+            }
+        }
+    }
+
+    /// Returns whether a request may have undo data for `slot` on this node, as its primary or as a replica.
+    fn has_open_round_in(&self, slot: Slot) -> bool {
+        self.locks.are_used_in(slot.number()) || self.replicator().has_undo(self.view().partition_of(slot))
     }
 
     /// Returns the nodes that store a key: its primary, and its replicas if it has any.
@@ -163,8 +197,10 @@ impl Node {
         }
 
         if allowance > 0 {
-            let duration = ALLOWANCE_DURATION + Duration::from_millis((shipment.bytes + removed_bytes) / BYTES_PER_MS);
-            self.room.allowances.lock().push((self.now() + duration, allowance));
+            let slots = [shipment.source, shipment.target].map(|(database, key)| view.slot_in(database, key));
+            let moves_until = self.now() + Duration::from_millis((shipment.bytes + removed_bytes) / BYTES_PER_MS);
+
+            self.room.allowances.lock().push(Allowance { bytes: allowance, slots, moves_until, has_moved: false });
         }
         Ok(())
     }

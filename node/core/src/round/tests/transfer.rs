@@ -253,6 +253,33 @@ fn undo_data_must_fit_if_the_machine_is_full() {
 }
 
 #[test]
+fn allowance_lasts_while_its_keys_are_held() {
+    let [a, b, _] = keys();
+    let cluster = cluster_with(|_| {});
+    let mut client = cluster.client(0, Gateway);
+    fill_hash(&mut client, &a, 5);
+    assert_eq!(client.request(&format!("RENAME {a} {b}")), "+OK|");
+
+    let node = &cluster.nodes[0];
+    let allowance_after = |seconds| {
+        for _ in 0..seconds {
+            fixture::pass(std::time::Duration::from_secs(1));
+            node.maintain(0, 1);
+        }
+        node.allowance_bytes()
+    };
+
+    let slow_move = fixture::hold(node, &a);
+    assert!(allowance_after(60) > 0);
+
+    drop(slow_move);
+    assert!(allowance_after(1) > 0);
+
+    let _later_request = fixture::hold(node, &a);
+    assert_eq!(allowance_after(10), 0);
+}
+
+#[test]
 fn moved_value_gets_no_default_ttl() {
     let [a, b, c] = keys();
     for length in [1, 1 << 20] {
