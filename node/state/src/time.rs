@@ -42,6 +42,9 @@ const READING_MAX_AGE: Duration = Duration::from_secs(3);
 /// The monotonic and wall clocks are read in sequence. The reading is discarded if that takes longer than this.
 const MAX_READING_GAP: Duration = Duration::from_millis(1);
 
+/// Maximum number of readings at startup. If none is quick enough, the last one is used.
+const START_READINGS_MAX: usize = 100;
+
 /// The clock functions that are this crate's only source of time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
@@ -49,6 +52,17 @@ pub struct Clock {
     pub monotonic: fn() -> Duration,
     /// Returns milliseconds since the Unix epoch. May jump, so only the `time` module reads it.
     pub unix_ms: fn() -> u64,
+}
+
+impl Clock {
+    /// Returns the monotonic and the wall clock time of one instant, or `None` if the thread was suspended in between.
+    fn read_both(&self) -> Option<(Duration, u64)> {
+        let before = (self.monotonic)();
+        let unix_ms = (self.unix_ms)();
+        let now = (self.monotonic)();
+
+        (now.saturating_sub(before) <= MAX_READING_GAP).then_some((now, unix_ms))
+    }
 }
 
 /// One node's entry time and Unix time.
@@ -90,10 +104,13 @@ fn moved(at_ms: u64, by_ms: i64) -> u64 {
 impl Time {
     /// Starts entry time at the current wall clock time.
     pub fn new(clock: &Clock) -> Time {
-        let now = (clock.monotonic)();
+        // An error here would be corrected as drift, which moves the absolute expiry times that are set meanwhile.
+        let reading = (0..START_READINGS_MAX).find_map(|_| clock.read_both());
+        let (now, unix_ms) = reading.unwrap_or_else(|| ((clock.monotonic)(), (clock.unix_ms)()));
+
         // Round up. Otherwise an absolute expiry could appear further away here than it is by the client's clock.
         let is_between = !now.subsec_nanos().is_multiple_of(1_000_000);
-        let wall_ms = (clock.unix_ms)() as i64 - millis(now) + i64::from(is_between);
+        let wall_ms = unix_ms as i64 - millis(now) + i64::from(is_between);
         Time {
             offset_ms: AtomicI64::new(wall_ms),
             unix: Arc::default(),
@@ -122,12 +139,8 @@ impl Time {
 
     /// Reads the wall clock. If it has jumped forward, returns the size of the jump.
     pub fn observe(&self, clock: &Clock) -> Option<Duration> {
-        let before = (clock.monotonic)();
-        let unix_ms = (clock.unix_ms)();
-        let now = (clock.monotonic)();
-        if now.saturating_sub(before) > MAX_READING_GAP {
-            return None;
-        }
+        let (now, unix_ms) = clock.read_both()?;
+
         let mut clocks = self.clocks.lock();
         let set_by = unix_ms as i64 - millis(now) - clocks.wall_ms;
         if set_by.abs() >= IGNORED_MS {
@@ -297,6 +310,18 @@ mod tests {
                 assert!((off - by_ms).abs() <= 50, "reported an offset of {off} ms, expected {by_ms} ms");
             }
         }
+    }
+
+    #[test]
+    fn stall_at_startup_does_not_skew_entry_time() {
+        static HAS_STALLED: std::sync::Once = std::sync::Once::new();
+        let stalling = || {
+            HAS_STALLED.call_once(|| pass(Duration::from_millis(50)));
+            unix_ms()
+        };
+
+        let time = Time::new(&Clock { monotonic, unix_ms: stalling });
+        assert!(time.entry_ms(monotonic()).abs_diff(unix_ms()) <= 1);
     }
 
     #[test]
