@@ -9,12 +9,12 @@ import functools
 import statistics
 
 from benchmarks.cpu_workloads import all_workloads, strings
-from dcache_support import Certificate, connect, encode, free_port, wait_until
+from dcache_support import connect, encode
+from harness.deployments import Deployments
 from harness.load import open_connections, send_all, send_pipelines
-from harness.measure import System, alternate, measure_idle_rates, median_ratio
+from harness.measure import alternate, measure_idle_rates, median_ratio
 from harness.registry import benchmark
 
-MEMORY = "2GiB"
 SETTLE_SECONDS = 0.03
 IDLE_SECONDS = 1.5
 
@@ -30,14 +30,14 @@ def node(run):
 def primary(run):
     """CPU of three nodes with one partition and clients at its primary, against a peer with a replica."""
     shapes = Shapes(run)
-    shapes.compare({"dcache": shapes.cluster(partitions=1), run.peer_name: shapes.peer_with_replica()})
+    shapes.compare({"dcache": shapes.one_primary(), run.peer_name: shapes.peer_with_replica()})
 
 
 @benchmark("cpu-gateway")
 def gateway(run):
     """CPU of three sharded nodes with clients at one gateway, against a peer with a replica."""
     shapes = Shapes(run)
-    shapes.compare({"dcache": shapes.cluster(), run.peer_name: shapes.peer_with_replica()})
+    shapes.compare({"dcache": shapes.cluster(gateways=1), run.peer_name: shapes.peer_with_replica()})
 
 
 @benchmark("cpu-workers")
@@ -47,33 +47,8 @@ def workers(run):
     shapes.compare({"two workers": shapes.standalone("--workers=2"), "one worker": shapes.standalone("--workers=1")})
 
 
-class Shapes:
-    """Starts systems that accept clients with and without TLS, and compares them."""
-
-    def __init__(self, run):
-        self.run = run
-        self.certificate = Certificate.create(run.directory())
-        self.tls = self.certificate.client_context()
-        self.node_options = {"memory": MEMORY, "certificate": self.certificate, "tls_mode": "optional"}
-
-    def standalone(self, *flags):
-        return System(self.run.node(*flags, **self.node_options))
-
-    def cluster(self, **settings):
-        return System.from_cluster(self.run.cluster(**self.node_options, **settings))
-
-    def peer(self):
-        port = free_port()
-        files = ["--tls-cert-file", self.certificate.path, "--tls-key-file", self.certificate.key]
-
-        return System(self.run.peer("--tls-port", port, *files, "--tls-auth-clients", "no"), tls_port=port)
-
-    def peer_with_replica(self):
-        primary = self.peer()
-        replica = self.run.peer("--replicaof", "127.0.0.1", primary.port)
-        wait_until(lambda: replica.info("replication")["master_link_status"] == "up", "the peer's replica")
-
-        return System(*primary.servers, replica, tls_port=primary.tls_port)
+class Shapes(Deployments):
+    """Starts deployments and compares them."""
 
     def compare(self, systems):
         """Prints the CPU time of two named systems on each workload, and the ratio of the first to the second."""
@@ -109,7 +84,7 @@ class Shapes:
 
     def sample(self, system, workload, pipelines, lines):
         """Returns the CPU time per operation, in microseconds."""
-        port, tls = (system.tls_port, self.tls) if workload.uses_tls else (system.port, None)
+        port, tls = (system.ports["tls"][0], self.tls) if workload.uses_tls else (system.port, None)
         settle_seconds = self.run.size(SETTLE_SECONDS, smoke=0)
 
         def send_on_new_connections():

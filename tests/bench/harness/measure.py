@@ -17,10 +17,9 @@ PEAK_POLL_INTERVAL_SECONDS = 0.01
 class System:
     """Server processes whose CPU time is measured together. Clients connect to the first."""
 
-    def __init__(self, *servers, tls_port=None):
+    def __init__(self, *servers):
         self.servers = servers
         self.port = servers[0].port
-        self.tls_port = tls_port or self.port
         # CPU time that heartbeats and other timers take, in seconds per second.
         self.idle_rate = 0.0
 
