@@ -213,12 +213,22 @@ fn copy_files(from: &Path, to: &Path) {
     }
 }
 
+/// Counts the keys in the files of one manifest. A checkpoint may replace them while they are being read.
+fn listed_keys(home: &Home, node: &str) -> usize {
+    wait_until("the files stay listed while they are read", || {
+        let listed = listed_files(home, node);
+        let count = listed.iter().map(|file| keys_in(file, "k:", VALUE)).sum();
+
+        (listed_files(home, node) == listed).then_some(count)
+    })
+}
+
 #[test]
 fn move_ends_after_its_target_has_saved() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home, 2, 0, "1s");
     fill(&nodes[0].gateway, "k:", VALUE);
-    let saved = |node| listed_files(&home, node).iter().map(|file| keys_in(file, "k:", VALUE)).sum::<usize>();
+    let saved = |node| listed_keys(&home, node);
     wait_until("all keys are on disk", || (saved("n1") + saved("n2") == key_count()).then_some(()));
 
     let obstacle = obstruct_commits(files(&home, "n1")[0].parent().unwrap());
