@@ -470,6 +470,26 @@ fn renamed(context: &Context<'_>, source: &[u8], target: &[u8]) {
     context.notify(EventClass::GENERIC, "rename_to", target);
 }
 
+/// Fails if the target's namespace has no room for a small source. Putting the source back could evict other keys.
+fn reserve_for_rename(context: &Context<'_>, namespace: NamespaceId) -> Result<(), WireError> {
+    /// A larger value is not reserved, because the node would have to evict keys to hold it twice.
+    const BYTES_MAX: usize = 256 << 10;
+
+    let source = context.arg(1);
+    if context.namespace_of(source) == namespace {
+        return Ok(());
+    }
+
+    let mut guard = context.lock(source);
+    let bytes = guard.peek(context.database, source, context.now_ms).map(|entry| entry.value().bytes_to_reserve());
+    drop(guard);
+
+    match bytes.filter(|bytes| *bytes <= BYTES_MAX) {
+        Some(bytes) => context.reserve_and_lock(context.arg(2), namespace, bytes).map(drop),
+        None => Ok(()),
+    }
+}
+
 /// Renames a key across slots, holding one lock at a time. Restores the source if the target cannot be written.
 fn rename_between_slots(context: &Context<'_>, replaces: bool, namespace: NamespaceId) -> Result<bool, WireError> {
     let source = context.arg(1);
@@ -482,6 +502,7 @@ fn rename_between_slots(context: &Context<'_>, replaces: bool, namespace: Namesp
     if carried.is_refused_at(context, &mut context.lock(target), target)? {
         return Ok(false);
     }
+    reserve_for_rename(context, namespace)?;
 
     let mut guard = context.lock(source);
     let heritage = Heritage::of(context, &mut guard, source);

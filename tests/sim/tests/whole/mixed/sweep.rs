@@ -224,6 +224,7 @@ fn regression_seeds_pass() {
         (2069387, "a small edit of a large hash evicts a key in advance, and then does not fit"),
         (2072660, "a move waits for the file of a partition that has no key to save"),
         (2076566, "SCAN returns a key that is kept for a waiter"),
+        (2083543, "a refused RENAMENX into a full namespace evicts keys to restore its source"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
