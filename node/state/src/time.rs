@@ -42,7 +42,7 @@ const READING_MAX_AGE: Duration = Duration::from_secs(3);
 /// The monotonic and wall clocks are read in sequence. The reading is discarded if that takes longer than this.
 const MAX_READING_GAP: Duration = Duration::from_millis(1);
 
-/// Maximum number of readings at startup. If none is quick enough, the last one is used.
+/// Maximum number of readings at startup. If none is quick enough, an unchecked one is used.
 const START_READINGS_MAX: usize = 100;
 
 /// The clock functions that are this crate's only source of time.

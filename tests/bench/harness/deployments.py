@@ -8,6 +8,7 @@ from dcache_support import Certificate, Memcached, Server, free_port, wait_until
 from harness.measure import System
 
 SHARDS = 3
+AMPLE_MEBIBYTES = 2048
 
 
 class Deployment(System):
@@ -29,9 +30,9 @@ class Deployment(System):
 
 
 class Deployments:
-    """Starts deployments in which each server has `mebibytes` of memory, and evicts keys beyond that."""
+    """Starts deployments in which each server has `mebibytes` of memory. If that is ample, the peer keeps its default of no limit."""
 
-    def __init__(self, run, mebibytes=2048):
+    def __init__(self, run, mebibytes=AMPLE_MEBIBYTES):
         self.run = run
         self.mebibytes = mebibytes
         self.certificate = Certificate.create(run.directory())
@@ -98,7 +99,9 @@ class Deployments:
         return Deployment([*proxies, *primaries, *replicas], primaries, {"resp": [proxy.port for proxy in proxies]})
 
     def start_peer(self, *flags):
-        return self.run.peer("--maxmemory", f"{self.mebibytes}mb", "--maxmemory-policy", "allkeys-lru", *flags)
+        limit = ["--maxmemory", f"{self.mebibytes}mb", "--maxmemory-policy", "allkeys-lru"]
+
+        return self.run.peer(*(limit if self.mebibytes < AMPLE_MEBIBYTES else []), *flags)
 
     def start_replica(self, primary):
         replica = self.start_peer("--replicaof", "127.0.0.1", primary.port)
